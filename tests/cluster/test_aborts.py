@@ -26,7 +26,7 @@ from django_raftsqlite.sqlite.errors import NodeFault
 from django_raftsqlite.sqlite.replay import transactions
 from django_raftsqlite.sqlite.replay.parts import PartTable
 from django_raftsqlite.sqlite.replay.transactions import TransactionRunner
-from tests.support.nodes import DEADLINE, Cluster, cluster, eventually, read, statement, write
+from tests.support.nodes import DEADLINE, InProcessNodes, cluster, eventually, read, statement, write
 from tests.support.poison import POISON, Poison
 
 ENDLESS = "INSERT INTO t WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n"
@@ -39,7 +39,7 @@ def poison(monkeypatch):
 
 
 @contextmanager
-def with_table(folder: Path, count: int, poison: Poison | None = None, **options) -> Iterator[Cluster]:
+def with_table(folder: Path, count: int, poison: Poison | None = None, **options) -> Iterator[InProcessNodes]:
     with cluster(folder, count, **options) as nodes:
         if poison is not None:
             poison.configs = nodes.configs
@@ -48,7 +48,7 @@ def with_table(folder: Path, count: int, poison: Poison | None = None, **options
         yield nodes
 
 
-def all_write(nodes: Cluster, before=()):
+def all_write(nodes: InProcessNodes, before=()):
     """Every member takes a write, and all have the same rows."""
     for number, node in enumerate(nodes.nodes):
         eventually(lambda node=node: node.status()["stuck"] is None, "it continues")
@@ -59,7 +59,7 @@ def all_write(nodes: Cluster, before=()):
     assert len({node.status()["digest"] for node in nodes.nodes}) == 1
 
 
-def left_stuck(nodes: Cluster, author: int, running) -> None:
+def left_stuck(nodes: InProcessNodes, author: int, running) -> None:
     with pytest.raises(CommitOutcomeUnknown):
         write(nodes.nodes[author], POISON, timeout=0.5)
     eventually(lambda: all(nodes.nodes[number].status()["stuck"] for number in running), "they are stuck")
@@ -244,7 +244,7 @@ def test_a_member_that_returns_having_applied_what_an_operator_aborted_is_suspec
 
 
 @contextmanager
-def served_on_by_a_lost_member(folder: Path, poison: Poison) -> Iterator[tuple[Cluster, list[int]]]:
+def served_on_by_a_lost_member(folder: Path, poison: Poison) -> Iterator[tuple[InProcessNodes, list[int]]]:
     """Yield a cluster and its two stuck members. The third applied POISON and two transactions, and is down."""
     with with_table(folder, 3, poison) as nodes:
         able = nodes.leader()

@@ -26,7 +26,7 @@ from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
 from django_raftsqlite.sqlite.determinism.patterns import limited
 from tests.support.absurd import ROWS, SCHEMA, Absurdities, Spoken
 from tests.support.dumps import dump
-from tests.support.nodes import Cluster, cluster, write
+from tests.support.nodes import InProcessNodes, cluster, write
 
 SOAK = "RAFTSQLITE_SOAK_SECONDS" in os.environ
 STATEMENTS = int(os.environ.get("RAFTSQLITE_STATEMENTS") or (2500 if SOAK else 200))
@@ -225,10 +225,10 @@ def content(plain: Plain) -> dict[str, Any]:
 # The test ----------------------------------------------------------------------------------------------------
 
 
-class Site:
+class CheckedMembers:
     """Three members, and what is asked of them after each statement."""
 
-    def __init__(self, members: Cluster) -> None:
+    def __init__(self, members: InProcessNodes) -> None:
         self.members = members
         with self.connect(0) as connection:
             for sql in (*SCHEMA, "CREATE TABLE other(x)"):
@@ -321,7 +321,7 @@ def different(expected: list[Any], got: list[Any]) -> str | None:
     return None if len(expected) == len(got) else f"{got} in place of {expected}"
 
 
-def attempt(site: Site, script: list[Spoken], author: int, *, atomic: bool) -> tuple[str, str | None]:
+def attempt(site: CheckedMembers, script: list[Spoken], author: int, *, atomic: bool) -> tuple[str, str | None]:
     """Run it on plain SQLite and on a member: what became of it, and how that differs, if it does."""
     plain = site.copy(author)
     expected: list[Any] | None = None
@@ -383,7 +383,7 @@ def test_no_statement_stops_the_cluster(tmp_path: Path, monkeypatch: pytest.Monk
     print(f"\nRAFTSQLITE_SEED={SEED} RAFTSQLITE_STATEMENTS={STATEMENTS}")
     settings = {"registrars": REGISTRARS, "apply_timeout": 1.0, "election_timeout": 1.0, "durable": False}
     with cluster(tmp_path, 3, **settings) as members:
-        site = Site(members)
+        site = CheckedMembers(members)
         for number in range(STATEMENTS):
             script, atomic = scripts.script(), number % 3 == 2
             try:

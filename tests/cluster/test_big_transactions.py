@@ -15,13 +15,13 @@ from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.raft.net.frames import MAX_FRAME
 from django_raftsqlite.sqlite.entry import Statement, result_digest
 from django_raftsqlite.sqlite.replay.parts import PART_BYTES
-from tests.support.nodes import Cluster, cluster, eventually, read, statement, write
+from tests.support.nodes import InProcessNodes, cluster, eventually, read, statement, write
 
 MIB = 1024 * 1024
 
 
 @pytest.fixture
-def trio(tmp_path: Path) -> Iterator[Cluster]:
+def trio(tmp_path: Path) -> Iterator[InProcessNodes]:
     # A machine that stands still for a moment takes nobody's turn, and no leadership.
     settings: dict[str, Any] = {"lease_timeout": None, "election_timeout": 1.0, "durable": False}
     with cluster(tmp_path, 3, max_transaction_bytes=24 * MIB, **settings) as made:
@@ -37,12 +37,12 @@ def run(session: WriteSession, sql: str, *parameters: Any) -> Statement:
     return sent._replace(expect=result_digest(0, session.execute(sent)))
 
 
-def no_parts_left(trio: Cluster) -> bool:
+def no_parts_left(trio: InProcessNodes) -> bool:
     return all(node.status()["parted"] == 0 for node in trio.open_nodes())
 
 
 @pytest.mark.slow
-def test_a_statement_larger_than_a_frame_is_applied_on_all_nodes(trio: Cluster) -> None:
+def test_a_statement_larger_than_a_frame_is_applied_on_all_nodes(trio: InProcessNodes) -> None:
     """Its rows come back as always, the nodes agree, and no part of it is left."""
     term = trio.nodes[0].status()["term"]
     data = bytes(range(256)) * (MAX_FRAME // 256 + 4096)
@@ -55,7 +55,7 @@ def test_a_statement_larger_than_a_frame_is_applied_on_all_nodes(trio: Cluster) 
     assert trio.nodes[0].status()["term"] == term
 
 
-def test_a_transaction_in_parts_keeps_its_lease_until_it_is_committed(trio: Cluster) -> None:
+def test_a_transaction_in_parts_keeps_its_lease_until_it_is_committed(trio: InProcessNodes) -> None:
     """Others' writes wait for it as for any transaction, instead of making its base go while it is sent."""
     node = trio.nodes[trio.follower()]
     stop = threading.Event()
@@ -85,7 +85,7 @@ def test_a_transaction_in_parts_keeps_its_lease_until_it_is_committed(trio: Clus
     assert no_parts_left(trio)
 
 
-def test_a_rolled_back_or_refused_commit_frees_the_lease(trio: Cluster) -> None:
+def test_a_rolled_back_or_refused_commit_frees_the_lease(trio: InProcessNodes) -> None:
     """An open deferred foreign key is found before a part is sent, and the transaction goes on."""
     write(trio.nodes[0], "CREATE TABLE c (t REFERENCES t DEFERRABLE INITIALLY DEFERRED, x)")
     session = trio.nodes[1].begin({}, reason="test", timeout=10)
@@ -98,7 +98,7 @@ def test_a_rolled_back_or_refused_commit_frees_the_lease(trio: Cluster) -> None:
     write(trio.nodes[2], "INSERT INTO t (x) VALUES ('free')")
 
 
-def test_a_transaction_beyond_the_limit_is_refused_by_its_author(trio: Cluster) -> None:
+def test_a_transaction_beyond_the_limit_is_refused_by_its_author(trio: InProcessNodes) -> None:
     """With a DataError that names the limit, the size and the option; nothing is sent, and the node goes on."""
     with pytest.raises(DataError, match=r"26\d{6} bytes exceeds the limit of 25165824 .*max_transaction_bytes"):
         write(trio.nodes[0], "INSERT INTO t (x) VALUES (?)", b"x" * 26_000_000)
@@ -110,7 +110,7 @@ def test_a_transaction_beyond_the_limit_is_refused_by_its_author(trio: Cluster) 
     write(trio.nodes[1], "INSERT INTO t (x) VALUES (1)")
 
 
-def test_parts_that_were_given_up_go_with_the_next_write_of_their_author(trio: Cluster) -> None:
+def test_parts_that_were_given_up_go_with_the_next_write_of_their_author(trio: InProcessNodes) -> None:
     """Without a quorum its author stops waiting, and knows that nothing was executed."""
     leader = trio.leader()
     node = trio.nodes[leader]
@@ -141,7 +141,7 @@ def test_parts_that_were_given_up_go_with_the_next_write_of_their_author(trio: C
     assert read(node, "SELECT x FROM t ORDER BY id") == [("first",), ("next",)]
 
 
-def test_a_leader_that_ends_between_the_parts_does_not_fail_the_transaction(trio: Cluster) -> None:
+def test_a_leader_that_ends_between_the_parts_does_not_fail_the_transaction(trio: InProcessNodes) -> None:
     """They go on to the next leader, each of them applied once."""
     leader, author = trio.leader(), trio.follower()
     node = trio.nodes[author]
@@ -164,7 +164,7 @@ def test_a_leader_that_ends_between_the_parts_does_not_fail_the_transaction(trio
     assert no_parts_left(trio)
 
 
-def test_parts_of_a_process_that_ended_are_closed_with_its_origin(trio: Cluster) -> None:
+def test_parts_of_a_process_that_ended_are_closed_with_its_origin(trio: InProcessNodes) -> None:
     """Its next life has another origin and knows nothing of them."""
     author = trio.follower()
     node: ProcessNode = trio.nodes[author]

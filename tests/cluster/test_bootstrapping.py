@@ -17,7 +17,7 @@ from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.raft.net.history import log_end, marks
 from tests.support.audit import Shell, member_id
 from tests.support.endpoints import Authority
-from tests.support.nodes import DEADLINE, Cluster, cluster, eventually, read, write
+from tests.support.nodes import DEADLINE, InProcessNodes, cluster, eventually, read, write
 
 both_rounds = pytest.mark.parametrize(
     ("question", "answer"), [("pre_vote", "pre_vote_reply"), ("request_vote", "response_vote")]
@@ -58,7 +58,7 @@ def test_an_empty_initial_member_votes_only_for_the_longest_log(tmp_path, clock,
 @contextmanager
 def grown_group_without_its_first_disk(folder, count, *, highest=False, **credentials):
     """Node 0 began alone, others joined, and then it lost its disk. It is stopped; its settings are unchanged."""
-    with closing(Cluster(folder, count)) as made:
+    with closing(InProcessNodes(folder, count)) as made:
         made.peers = first, *others = tuple(sorted(made.peers, reverse=highest))
         for number, address in enumerate(made.peers):
             way_in = {"peers": (), "join": (first,)} if number else {"peers": (first,)}

@@ -14,7 +14,7 @@ from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
 from django_raftsqlite.sqlite.replay.parts import PART_BYTES
-from tests.support.nodes import Cluster, cluster, read, write
+from tests.support.nodes import InProcessNodes, cluster, read, write
 
 numbers = count()
 
@@ -26,7 +26,7 @@ def impure(registry: FunctionRegistry) -> None:
 
 
 @pytest.fixture(scope="module")
-def trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[InProcessNodes]:
     folder: Path = tmp_path_factory.mktemp("trio")
     with cluster(folder, 3, registrars=(impure,), lease_timeout=None) as made:
         write(made.nodes[made.leader()], "CREATE TABLE t (id INTEGER PRIMARY KEY, x, y)")
@@ -35,7 +35,7 @@ def trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 @pytest.fixture(params=["the leader", "a follower", "a process that is attached"])
-def connection(trio: Cluster, request: pytest.FixtureRequest) -> Iterator[dbapi.Connection]:
+def connection(trio: InProcessNodes, request: pytest.FixtureRequest) -> Iterator[dbapi.Connection]:
     number = trio.leader() if request.param == "the leader" else trio.follower()
     node = trio.nodes[number]
     if request.param == "a process that is attached":
@@ -50,7 +50,7 @@ def connection(trio: Cluster, request: pytest.FixtureRequest) -> Iterator[dbapi.
 @pytest.mark.parametrize("size", [10, PART_BYTES + 10], ids=["whole", "in parts"])
 @pytest.mark.parametrize("undo", [False, True])
 def test_another_value_than_the_transaction_saw_is_committed_nowhere(
-    trio: Cluster, connection: dbapi.Connection, size: int, undo: bool
+    trio: InProcessNodes, connection: dbapi.Connection, size: int, undo: bool
 ) -> None:
     def run(value: str) -> None:
         connection.execute("BEGIN")
@@ -98,7 +98,7 @@ UNRECORDED = {
 @pytest.mark.parametrize("function", ["number()", "five()"])
 @pytest.mark.parametrize("case", UNRECORDED)
 def test_changes_that_cannot_be_recorded_are_committed_only_if_their_functions_repeat(
-    trio: Cluster, case: str, function: str
+    trio: InProcessNodes, case: str, function: str
 ) -> None:
     node = trio.nodes[trio.follower()]
 

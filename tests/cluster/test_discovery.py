@@ -16,14 +16,14 @@ from django_raftsqlite.exceptions import Unavailable
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.process import ProcessNode
 from tests.support.nameserver import NameServer
-from tests.support.nodes import Cluster, eventually, read, write
+from tests.support.nodes import InProcessNodes, eventually, read, write
 from tests.support.ports import free_ports
 from tests.support.shortages import fails_once
 
 NAME = "_raft._tcp.example.org"
 
 
-class Sought(Cluster):
+class Sought(InProcessNodes):
     """Nodes whose settings name nobody but a name in DNS."""
 
     def __init__(self, folder: Path, peers: Sequence[str], url: str) -> None:

@@ -19,7 +19,7 @@ from django_raftsqlite.node.integrity.suspect import Difference
 from django_raftsqlite.node.log.snapshot_source import SnapshotSource
 from django_raftsqlite.node.threads import Latch
 from django_raftsqlite.sqlite.file import checksums
-from tests.support.nodes import Cluster, cluster, eventually, read, write
+from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 
 
 class Observed(list[Difference]):
@@ -47,13 +47,13 @@ def durable(request: pytest.FixtureRequest) -> bool:
 
 
 @pytest.fixture
-def trio(tmp_path: Path, observed: Observed, mode: str, durable: bool) -> Iterator[Cluster]:
+def trio(tmp_path: Path, observed: Observed, mode: str, durable: bool) -> Iterator[InProcessNodes]:
     with cluster(tmp_path, 3, durable=durable, on_divergence=mode, observers=(observed,)) as made:
         fill(made)
         yield made
 
 
-def fill(made: Cluster) -> None:
+def fill(made: InProcessNodes) -> None:
     made.leader()
     write(made.nodes[0], "CREATE TABLE t(id INTEGER PRIMARY KEY, a, b)")
     for number in range(20):
@@ -70,7 +70,7 @@ def foreign(path: Path, sql: str) -> None:
     subprocess.run([sys.executable, "-c", code, str(path), sql], check=True, timeout=30)
 
 
-def suspects(made: Cluster) -> dict[int, str]:
+def suspects(made: InProcessNodes) -> dict[int, str]:
     return {
         number: node.status()["suspect"]
         for number, node in enumerate(made.nodes)
@@ -78,7 +78,7 @@ def suspects(made: Cluster) -> dict[int, str]:
     }
 
 
-def check_healed(made: Cluster, number: int, mode: str, observed: Observed) -> None:
+def check_healed(made: InProcessNodes, number: int, mode: str, observed: Observed) -> None:
     """The node serves again, or stays suspect and refuses, while the others go on."""
     node, address = made.nodes[number], made.peers[number]
     difference = eventually(lambda: [each for each in observed if each.suspect], "the observers are told")[0]
@@ -98,7 +98,7 @@ def check_healed(made: Cluster, number: int, mode: str, observed: Observed) -> N
     check_refuses(made, number)
 
 
-def check_refuses(made: Cluster, number: int) -> None:
+def check_refuses(made: InProcessNodes, number: int) -> None:
     node = made.nodes[number]
     for use in (
         lambda: read(node, "SELECT 1"),
@@ -121,7 +121,7 @@ def check_refuses(made: Cluster, number: int) -> None:
 
 
 def test_a_write_by_another_program_makes_the_node_suspect_without_another_write(
-    trio: Cluster, observed: Observed, mode: str
+    trio: InProcessNodes, observed: Observed, mode: str
 ) -> None:
     victim = trio.follower()
     foreign(trio.configs[victim].name, "UPDATE t SET a = 'foreign' WHERE id = 3")
@@ -132,7 +132,7 @@ def test_a_write_by_another_program_makes_the_node_suspect_without_another_write
 
 
 def test_the_leader_whose_file_another_program_wrote_to_gives_way(
-    trio: Cluster, observed: Observed, mode: str
+    trio: InProcessNodes, observed: Observed, mode: str
 ) -> None:
     victim = trio.leader()
     foreign(trio.configs[victim].name, "DELETE FROM t")
@@ -159,7 +159,7 @@ def garbage(path: Path) -> None:
 @pytest.mark.parametrize("mode", ["resync"], indirect=True)
 @pytest.mark.parametrize("harm", [remove, vacuum, garbage])
 def test_foreign_changes_to_the_files_are_detected_and_repaired(
-    trio: Cluster, observed: Observed, mode: str, harm: Callable[[Path], None]
+    trio: InProcessNodes, observed: Observed, mode: str, harm: Callable[[Path], None]
 ) -> None:
     victim = trio.follower()
     harm(trio.configs[victim].name)
@@ -168,7 +168,7 @@ def test_foreign_changes_to_the_files_are_detected_and_repaired(
 
 @pytest.mark.parametrize("mode", ["resync"], indirect=True)
 def test_an_older_copy_over_the_running_nodes_file_is_found_and_healed(
-    trio: Cluster, observed: Observed, mode: str
+    trio: InProcessNodes, observed: Observed, mode: str
 ) -> None:
     victim = trio.follower()
     path = trio.configs[victim].name
@@ -261,7 +261,7 @@ def test_members_that_are_all_suspect_do_not_guess(
 
 @pytest.mark.parametrize("harm", ["write", "older", "garbage", "gone", "empty"])
 def test_what_was_done_to_the_file_of_a_stopped_node_is_found_at_its_start(
-    trio: Cluster, observed: Observed, mode: str, harm: str
+    trio: InProcessNodes, observed: Observed, mode: str, harm: str
 ) -> None:
     victim = trio.follower()
     path = trio.configs[victim].name
@@ -309,7 +309,7 @@ def test_a_suspect_node_is_suspect_after_its_restart_and_kill(tmp_path: Path, ob
 # Digests
 
 
-def diverge(made: Cluster, number: int) -> None:
+def diverge(made: InProcessNodes, number: int) -> None:
     """Change the node's content as a fault of its replay would: nothing but the digest can tell."""
     applier = made.host(number)._applier
     machine: Any = applier._machine
@@ -318,7 +318,7 @@ def diverge(made: Cluster, number: int) -> None:
 
 
 def test_a_member_whose_digest_differs_from_the_majority_is_suspect(
-    trio: Cluster, observed: Observed, mode: str
+    trio: InProcessNodes, observed: Observed, mode: str
 ) -> None:
     victim = trio.follower()
     diverge(trio, victim)
@@ -331,7 +331,7 @@ def test_a_member_whose_digest_differs_from_the_majority_is_suspect(
 
 
 def test_a_leader_whose_digest_differs_from_the_majority_is_suspect_and_gives_way(
-    trio: Cluster, observed: Observed, mode: str
+    trio: InProcessNodes, observed: Observed, mode: str
 ) -> None:
     victim = trio.leader()
     diverge(trio, victim)
@@ -369,7 +369,7 @@ def test_of_two_members_nobody_can_tell_and_both_say_so(tmp_path: Path, observed
         )
 
 
-def test_what_is_in_flight_on_a_node_that_becomes_suspect_ends_at_once(trio: Cluster, mode: str) -> None:
+def test_what_is_in_flight_on_a_node_that_becomes_suspect_ends_at_once(trio: InProcessNodes, mode: str) -> None:
     if mode == "resync":
         return
     victim = trio.follower()
@@ -391,7 +391,7 @@ def test_what_is_in_flight_on_a_node_that_becomes_suspect_ends_at_once(trio: Clu
 # Verification
 
 
-def verified(made: Cluster, number: int, deadline: float = 30.0) -> dict[str, Any]:
+def verified(made: InProcessNodes, number: int, deadline: float = 30.0) -> dict[str, Any]:
     """Have the content verified from that node; what each member that answered found, by its number."""
     verification = made.nodes[number].backend().verify(timeout=10)
     seen: dict[str, Any] = {}
@@ -417,7 +417,7 @@ def flip(path: Path, text: bytes) -> None:
 
 @pytest.mark.quick
 @pytest.mark.parametrize("mode", ["resync"], indirect=True)
-def test_verification_finds_all_members_equal_while_they_write(trio: Cluster, observed: Observed) -> None:
+def test_verification_finds_all_members_equal_while_they_write(trio: InProcessNodes, observed: Observed) -> None:
     stop = threading.Event()
 
     def writing() -> None:
@@ -439,7 +439,7 @@ def test_verification_finds_all_members_equal_while_they_write(trio: Cluster, ob
     assert not observed
 
 
-def stopped_and_damaged(made: Cluster) -> int:
+def stopped_and_damaged(made: InProcessNodes) -> int:
     """A byte is damaged in a node's table, of which nothing tells when it starts."""
     write(made.nodes[made.leader()], "INSERT INTO t(a) VALUES ('a row that will be damaged')")
     made.settle()
@@ -462,7 +462,7 @@ def stopped_and_damaged(made: Cluster) -> int:
 
 @pytest.mark.parametrize("from_it", [False, True])
 def test_a_damaged_byte_in_the_table_of_a_stopped_node_is_found_by_verification(
-    trio: Cluster, observed: Observed, mode: str, from_it: bool
+    trio: InProcessNodes, observed: Observed, mode: str, from_it: bool
 ) -> None:
     victim = stopped_and_damaged(trio)
     found = verified(trio, victim if from_it else (victim + 1) % 3)
@@ -482,7 +482,7 @@ def test_a_damaged_byte_in_the_table_of_a_stopped_node_is_found_by_verification(
     ["UPDATE t SET a = 'new' WHERE id = 21", "DELETE FROM t WHERE id = 21", "UPDATE t SET id = 99 WHERE id = 21"],
 )
 def test_a_damaged_byte_in_the_table_of_a_stopped_node_is_found_by_the_next_write_that_touches_it(
-    trio: Cluster, observed: Observed, mode: str, sql: str
+    trio: InProcessNodes, observed: Observed, mode: str, sql: str
 ) -> None:
     """A digest runs over the old values of what is changed and deleted, too."""
     victim = stopped_and_damaged(trio)
@@ -495,7 +495,7 @@ def test_a_damaged_byte_in_the_table_of_a_stopped_node_is_found_by_the_next_writ
 
 
 @pytest.mark.parametrize("mode", ["resync"], indirect=True)
-def test_a_member_that_is_away_does_not_answer(trio: Cluster) -> None:
+def test_a_member_that_is_away_does_not_answer(trio: InProcessNodes) -> None:
     away = trio.follower()
     trio.nodes[away].close()
     leader = trio.leader()

@@ -21,13 +21,13 @@ from django_raftsqlite.raft.member.admission import cluster_id
 from django_raftsqlite.raft.member.replica import Replica
 from django_raftsqlite.raft.net.transport import Transport
 from django_raftsqlite.raft.storage.log import LogFault, RaftLog
-from tests.support.drivers import Cluster, Member, free_addresses, other_settings, wait_until
+from tests.support.drivers import InProcessDrivers, Member, free_addresses, other_settings, wait_until
 from tests.support.endpoints import lines, listen_to_the_log
 
 
 def test_a_proposal_is_committed_on_all_members_in_one_order(tmp_path: Path) -> None:
     """Every member gets every entry once, in the same order, on its driver's thread."""
-    with Cluster(tmp_path) as cluster:
+    with InProcessDrivers(tmp_path) as cluster:
         cluster.start()
         leader = cluster.leader()
         places = [leader.propose(b"entry %d" % n) for n in range(100)]
@@ -43,7 +43,7 @@ def test_a_proposal_is_committed_on_all_members_in_one_order(tmp_path: Path) -> 
 
 def test_only_the_leader_takes_proposals_and_reads(tmp_path: Path) -> None:
     """A follower answers None to both: who asked it has to ask the leader."""
-    with Cluster(tmp_path) as cluster:
+    with InProcessDrivers(tmp_path) as cluster:
         cluster.start()
         leader = cluster.leader()
         for member in cluster.members:
@@ -59,7 +59,7 @@ def test_only_the_leader_takes_proposals_and_reads(tmp_path: Path) -> None:
 
 def test_a_new_leader_is_elected_when_the_leader_is_gone_and_it_catches_up_later(tmp_path: Path) -> None:
     """What was committed stays, the two others go on, and who comes back gets what it missed."""
-    with Cluster(tmp_path) as cluster:
+    with InProcessDrivers(tmp_path) as cluster:
         cluster.start()
         old = cluster.commit(b"before")
         cluster.everywhere(b"before")
@@ -89,7 +89,7 @@ def test_a_tick_comes_sooner_when_an_election_may(tmp_path: Path) -> None:
         driver.settle()
         return before, driver._due - driver.loop.time()
 
-    with Cluster(tmp_path, election_timeout=1.0) as cluster:
+    with InProcessDrivers(tmp_path, election_timeout=1.0) as cluster:
         cluster.start()
         leader = cluster.leader()
         follower = next(member for member in cluster.members if member is not leader)
@@ -109,7 +109,7 @@ def test_a_fault_that_is_found_while_a_member_stops_leaves_nothing_open(
         closed.append(transport)
         await close(transport)
 
-    with Cluster(tmp_path, 2) as cluster:
+    with InProcessDrivers(tmp_path, 2) as cluster:
         cluster.start()
         member = cluster.members[0]
         assert member.driver is not None
@@ -122,7 +122,9 @@ def test_a_fault_that_is_found_while_a_member_stops_leaves_nothing_open(
 
 def test_without_a_quorum_nothing_is_committed_or_read(tmp_path: Path) -> None:
     """A lone member of three neither commits nor answers a read, and does both when another one is back."""
-    with Cluster(tmp_path, election_timeout=1.0) as cluster:  # it leads for a while yet when the others are gone
+    with InProcessDrivers(
+        tmp_path, election_timeout=1.0
+    ) as cluster:  # it leads for a while yet when the others are gone
         cluster.start()
         leader = cluster.leader()
         others = [member for member in cluster.members if member is not leader]
@@ -141,7 +143,7 @@ def test_without_a_quorum_nothing_is_committed_or_read(tmp_path: Path) -> None:
 
 def test_everything_committed_is_there_after_all_were_stopped(tmp_path: Path) -> None:
     """The logs are the truth: members that start from nothing else apply all of it again."""
-    with Cluster(tmp_path) as cluster:
+    with InProcessDrivers(tmp_path) as cluster:
         cluster.start()
         for n in range(20):
             cluster.commit(b"entry %d" % n)
@@ -166,7 +168,7 @@ def test_a_stopping_leader_hands_over(tmp_path: Path, monkeypatch: pytest.Monkey
         else:
             receive(replica, peer, message)
 
-    with Cluster(tmp_path, election_timeout=2.0) as cluster:
+    with InProcessDrivers(tmp_path, election_timeout=2.0) as cluster:
         cluster.start()
         old = cluster.commit(b"before")
         cluster.everywhere(b"before")
@@ -182,7 +184,7 @@ def test_a_stopping_leader_hands_over(tmp_path: Path, monkeypatch: pytest.Monkey
 
 def test_stopping_is_idempotent_and_bounded_without_a_successor(tmp_path: Path) -> None:
     """A leader whose peers are gone just stops; so does one that was stopped, or never started."""
-    with Cluster(tmp_path) as cluster:
+    with InProcessDrivers(tmp_path) as cluster:
         cluster.start()
         leader = cluster.leader()
         driver = leader.driver
@@ -204,7 +206,7 @@ def test_a_log_that_fails_stops_its_member_only(
 ) -> None:
     """A full disk under the leader: it says why, acknowledges nothing more, and the other two go on without it."""
     listen_to_the_log(caplog)
-    with Cluster(tmp_path) as cluster:
+    with InProcessDrivers(tmp_path) as cluster:
         cluster.start()
         broken = cluster.commit(b"before")
         cluster.everywhere(b"before")
@@ -249,7 +251,7 @@ def test_a_log_that_fails_stops_its_member_only(
 
 def test_a_fault_that_comes_while_a_member_stops_changes_nothing(tmp_path: Path) -> None:
     """Its loop may be closed already."""
-    with Cluster(tmp_path, 1) as cluster:
+    with InProcessDrivers(tmp_path, 1) as cluster:
         cluster.start()
         driver = cluster.leader().driver
         assert driver is not None
@@ -270,7 +272,7 @@ def test_a_fault_of_the_state_machine_stops_its_member_before_the_next_entry(tmp
                 raise RuntimeError("cannot")
             super().on_commit(index, term, payload)
 
-    with Cluster(tmp_path) as cluster:
+    with InProcessDrivers(tmp_path) as cluster:
         cluster.members = [Failing(member.config) for member in cluster.members]
         cluster.start()
         leader = cluster.leader()
@@ -292,7 +294,7 @@ def test_audit_a9_calls_from_other_threads_run_on_the_loop_in_their_order(tmp_pa
 
     The bare library queues a command in the caller's thread and then may fail on its full notification pipe.
     """
-    with Cluster(tmp_path, count=1) as cluster:
+    with InProcessDrivers(tmp_path, count=1) as cluster:
         member = cluster.start().leader()
         driver = member.driver
         assert driver is not None
@@ -315,7 +317,7 @@ def test_audit_a9_calls_from_other_threads_run_on_the_loop_in_their_order(tmp_pa
 
 def test_what_is_left_for_an_entry_that_nobody_acknowledges_is_run_all_the_same(tmp_path: Path) -> None:
     """The loop is not woken for it, but it does not sleep for long."""
-    with Cluster(tmp_path) as cluster:
+    with InProcessDrivers(tmp_path) as cluster:
         leader = cluster.start().leader()
         driver = leader.driver
         assert driver is not None
@@ -332,7 +334,7 @@ def test_the_followers_are_told_of_a_commit_before_other_threads_of_the_leader_a
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Those threads take the interpreter lock, and the followers, who apply as well, would wait for that."""
-    with Cluster(tmp_path, linger=0.0) as cluster:  # no entry is part of a burst
+    with InProcessDrivers(tmp_path, linger=0.0) as cluster:  # no entry is part of a burst
         leader = cluster.start().leader()
         driver = leader.driver
         assert driver is not None
@@ -381,7 +383,7 @@ def test_callbacks_may_propose_read_and_send(tmp_path: Path) -> None:
             self.nested = False
 
     for count in (1, 3):
-        with Cluster(tmp_path / str(count), count=count) as cluster:
+        with InProcessDrivers(tmp_path / str(count), count=count) as cluster:
             for number, member in enumerate(cluster.members):
                 cluster.members[number] = chain = Chain(member.config)
                 chain.reads = []
@@ -398,7 +400,7 @@ def test_callbacks_may_propose_read_and_send(tmp_path: Path) -> None:
 
 def test_application_messages_travel_between_members(tmp_path: Path) -> None:
     """Types that begin with "node." pass beside Raft; any other type is the replica's own and refused."""
-    with Cluster(tmp_path) as cluster:
+    with InProcessDrivers(tmp_path) as cluster:
         cluster.start()
         cluster.leader()
         one, two, three = cluster.members
@@ -416,7 +418,9 @@ def test_application_messages_travel_between_members(tmp_path: Path) -> None:
 
 def test_views_tell_each_change_once(tmp_path: Path) -> None:
     """No view in a row equals the one before it in what is announced, and commits alone are no change."""
-    with Cluster(tmp_path, election_timeout=2.0) as cluster:  # a machine that stands still makes no change either
+    with InProcessDrivers(
+        tmp_path, election_timeout=2.0
+    ) as cluster:  # a machine that stands still makes no change either
         cluster.start()
         leader = cluster.leader()
         wait_until(lambda: all(known.id for known in leader.view.members), "all are connected, and known")
@@ -434,7 +438,7 @@ def test_views_tell_each_change_once(tmp_path: Path) -> None:
 
 def test_room_holds_back_commits(tmp_path: Path) -> None:
     """A state machine that is behind is not handed more, and nothing is lost when it has room again."""
-    with Cluster(tmp_path) as cluster:
+    with InProcessDrivers(tmp_path) as cluster:
         slow, *_ = cluster.members
         room = threading.Event()
         slow.accepts_entries = room.is_set
@@ -460,9 +464,9 @@ def test_a_cluster_of_one_leads_at_once_and_opens_no_port(tmp_path: Path) -> Non
     """The embedded default: no socket, not even of its own address, which somebody else may have."""
     addresses = free_addresses(1)
     member = Member(RaftConfig(addresses[0], addresses, tmp_path / "n.raft" / "log", secret=None))
-    cluster = Cluster(tmp_path / "unused", count=0)
+    cluster = InProcessDrivers(tmp_path / "unused", count=0)
     cluster.members = [member]
-    with cluster, Cluster(tmp_path / "two", count=1) as second:
+    with cluster, InProcessDrivers(tmp_path / "two", count=1) as second:
         before = _listening()
         member.start()
         assert cluster.commit(b"x") is member
@@ -500,7 +504,7 @@ def test_files_have_the_configured_mode_whatever_the_umask(tmp_path: Path, mode:
     for umask in (0o000, 0o077):
         old = os.umask(umask)
         try:
-            with Cluster(tmp_path / oct(umask), count=1, mode=mode) as cluster:
+            with InProcessDrivers(tmp_path / oct(umask), count=1, mode=mode) as cluster:
                 member = cluster.start().leader()
                 cluster.commit(b"x")
                 folder = member.config.log.parent
@@ -512,7 +516,7 @@ def test_files_have_the_configured_mode_whatever_the_umask(tmp_path: Path, mode:
 
 def test_the_log_knows_the_members_and_not_the_settings(tmp_path: Path) -> None:
     """A changed peers setting would let two majorities that share no member commit."""
-    with Cluster(tmp_path) as cluster:
+    with InProcessDrivers(tmp_path) as cluster:
         cluster.start()
         cluster.commit(b"x")
         cluster.everywhere(b"x")
@@ -538,7 +542,7 @@ def test_the_log_knows_the_members_and_not_the_settings(tmp_path: Path) -> None:
 
 def test_a_start_that_fails_leaves_nothing_behind(tmp_path: Path) -> None:
     """A taken port, a log that is open elsewhere: a clear error, and the next start works."""
-    with Cluster(tmp_path) as cluster:
+    with InProcessDrivers(tmp_path) as cluster:
         first = cluster.members[0]
         first.start()
         taken = other_settings(first, log=tmp_path / "other.raft" / "log")
@@ -563,7 +567,7 @@ def test_a_start_that_fails_leaves_nothing_behind(tmp_path: Path) -> None:
 def test_members_that_run_on_another_sqlite_do_not_meet(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """The driver's facts are compared in the handshake."""
     listen_to_the_log(caplog)
-    with Cluster(tmp_path) as cluster:
+    with InProcessDrivers(tmp_path) as cluster:
         for number, member in enumerate(cluster.members):
             member.facts = {"sqlite": "3.50", "python": str(number)}
         cluster.start().leader()
@@ -582,7 +586,7 @@ def test_whoever_does_not_speak_what_the_cluster_uses_is_sent_away_and_not_let_i
 ) -> None:
     """Also when its session is older than the decision; each end says why."""
     listen_to_the_log(caplog)
-    with Cluster(tmp_path, protocols=(1, 2)) as cluster:
+    with InProcessDrivers(tmp_path, protocols=(1, 2)) as cluster:
         old = cluster.members[2] = other_settings(cluster.members[2], protocols=(1, 1))
         new = cluster.members[:2]
         cluster.start()
@@ -616,7 +620,7 @@ def test_audit_r15_a_loop_that_stood_still_does_not_depose_its_leader(
     The bare library looks at its election deadline before it reads what the leader sent.
     """
     order: list[str] = []
-    with Cluster(tmp_path) as cluster:
+    with InProcessDrivers(tmp_path) as cluster:
         cluster.start()
         leader = cluster.leader()
         follower = next(m for m in cluster.members if m is not leader)
@@ -662,10 +666,10 @@ def test_the_switch_interval_is_lowered_once(tmp_path: Path, monkeypatch: pytest
     monkeypatch.setattr(thread_module, "_switch_interval_lowered", False)
     try:
         sys.setswitchinterval(0.005)
-        with Cluster(tmp_path / "one", count=1, secret=None) as cluster:
+        with InProcessDrivers(tmp_path / "one", count=1, secret=None) as cluster:
             cluster.start()
             assert sys.getswitchinterval() == pytest.approx(0.005)
-        with Cluster(tmp_path / "three") as cluster:
+        with InProcessDrivers(tmp_path / "three") as cluster:
             cluster.members[0].start()
             assert sys.getswitchinterval() == pytest.approx(thread_module.SWITCH_INTERVAL_SECONDS)
             sys.setswitchinterval(0.004)

@@ -11,20 +11,20 @@ import pytest
 from django_raftsqlite import dbapi
 from django_raftsqlite.node.api import Ended
 from django_raftsqlite.node.process import ProcessNode
-from tests.support.nodes import Cluster, cluster, eventually, read, write
+from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) INSERT INTO t SELECT i FROM n WHERE i < 0"
 
 
 @pytest.fixture(scope="module")
-def trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[InProcessNodes]:
     with cluster(tmp_path_factory.mktemp("trio"), 3, durable=False, timeout=30.0, lease_timeout=30.0) as made:
         write(made.nodes[0], "CREATE TABLE t (x)")
         yield made
 
 
 @pytest.fixture
-def connect(trio: Cluster) -> Iterator[Callable[..., dbapi.Connection]]:
+def connect(trio: InProcessNodes) -> Iterator[Callable[..., dbapi.Connection]]:
     """Connections to a node by its number, of the process that hosts it or of one that is attached."""
     opened: list[Any] = []
 
@@ -77,17 +77,19 @@ def listed(node: ProcessNode, /, **wanted: object) -> dict[str, Any]:
     return transaction
 
 
-def nothing_is_listed(trio: Cluster) -> None:
+def nothing_is_listed(trio: InProcessNodes) -> None:
     """What was told of earlier transactions is forgotten."""
     eventually(lambda: not any(node.status()["transactions"] for node in trio.nodes), "none is listed")
 
 
-def rows(trio: Cluster) -> int:
+def rows(trio: InProcessNodes) -> int:
     trio.settle()
     return len(read(trio.nodes[0], "SELECT x FROM t"))
 
 
-def test_every_node_lists_the_transactions_of_all(trio: Cluster, connect: Callable[..., dbapi.Connection]) -> None:
+def test_every_node_lists_the_transactions_of_all(
+    trio: InProcessNodes, connect: Callable[..., dbapi.Connection]
+) -> None:
     first, second = connect(0), connect(1, attached=True)
     first.execute("BEGIN")
     first.execute("INSERT INTO t VALUES (?)", ("a secret",))
@@ -110,7 +112,7 @@ def test_every_node_lists_the_transactions_of_all(trio: Cluster, connect: Callab
 @pytest.mark.parametrize("attached", [False, True])
 @pytest.mark.parametrize("state", ["idle", "running", "waiting"])
 def test_an_ended_transaction_says_who_did_it_and_commits_nothing(
-    trio: Cluster, connect: Callable[..., dbapi.Connection], state: str, attached: bool
+    trio: InProcessNodes, connect: Callable[..., dbapi.Connection], state: str, attached: bool
 ) -> None:
     before = rows(trio)
     nothing_is_listed(trio)
@@ -140,7 +142,7 @@ def test_an_ended_transaction_says_who_did_it_and_commits_nothing(
 
 
 def test_an_ended_transaction_that_had_lost_its_place_is_not_run_again(
-    trio: Cluster, connect: Callable[..., dbapi.Connection]
+    trio: InProcessNodes, connect: Callable[..., dbapi.Connection]
 ) -> None:
     before = rows(trio)
     nothing_is_listed(trio)
@@ -159,7 +161,7 @@ def test_an_ended_transaction_that_had_lost_its_place_is_not_run_again(
 
 
 def test_what_is_over_or_unknown_cannot_be_ended_and_says_so(
-    trio: Cluster, connect: Callable[..., dbapi.Connection]
+    trio: InProcessNodes, connect: Callable[..., dbapi.Connection]
 ) -> None:
     connection, backend = connect(0), trio.nodes[1].backend()
     for end, says in (("COMMIT", "is committed"), ("ROLLBACK", "has already been rolled back")):

@@ -12,13 +12,13 @@ from django.db.backends.sqlite3._functions import register
 from django_raftsqlite import dbapi
 from django_raftsqlite.exceptions import OperationalError, TransactionConflict
 from django_raftsqlite.sqlite.determinism import functions
-from tests.support.nodes import Cluster, cluster, eventually, read, write
+from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 
 FOR_EVER = "(WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n)"
 
 
 @pytest.fixture
-def trio(tmp_path: Path) -> Iterator[Cluster]:
+def trio(tmp_path: Path) -> Iterator[InProcessNodes]:
     with cluster(
         tmp_path, 3, registrars=(register,), timeout=1.0, apply_timeout=1.0, election_timeout=1.0, durable=False
     ) as made:
@@ -29,11 +29,11 @@ def trio(tmp_path: Path) -> Iterator[Cluster]:
         yield made
 
 
-def connect(trio: Cluster, number: int) -> dbapi.Connection:
+def connect(trio: InProcessNodes, number: int) -> dbapi.Connection:
     return dbapi.connect(trio.configs[number], node=trio.nodes[number])
 
 
-def test_an_endless_write_in_autocommit_is_nobody_elses(trio: Cluster) -> None:
+def test_an_endless_write_in_autocommit_is_nobody_elses(trio: InProcessNodes) -> None:
     """Also where nobody waits: it is interrupted before it gets into the log, and the message names the setting."""
     with connect(trio, trio.follower()) as connection:
         connection.execute("UPDATE t SET x = 1")  # the cluster knows this process now
@@ -47,7 +47,7 @@ def test_an_endless_write_in_autocommit_is_nobody_elses(trio: Cluster) -> None:
         eventually(lambda node=node: read(node, "SELECT x FROM t") == [(2,)], "every node has the next write")
 
 
-def test_an_endless_statement_in_a_transaction_ends_when_others_want_to_write(trio: Cluster) -> None:
+def test_an_endless_statement_in_a_transaction_ends_when_others_want_to_write(trio: InProcessNodes) -> None:
     """Its transaction is lost as a whole: nothing that follows in the same block is committed by itself."""
     author, other = trio.follower(), trio.leader()
     raised: list[Exception] = []
@@ -77,7 +77,7 @@ def test_an_endless_statement_in_a_transaction_ends_when_others_want_to_write(tr
 
 @pytest.mark.slow
 def test_a_pattern_without_an_end_keeps_no_node_from_its_cluster(
-    trio: Cluster, monkeypatch: pytest.MonkeyPatch
+    trio: InProcessNodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """In a read, and in a write: a search by Python's `re` would hold the interpreter lock, and with it the node."""
     monkeypatch.setattr(functions, "TIMEOUT_SECONDS", 0.5)
@@ -129,7 +129,7 @@ def test_an_uninterruptible_call_affects_only_its_own_node(tmp_path: Path) -> No
         assert read(trio.nodes[author], "SELECT x FROM t") == [(2,)]
 
 
-def write_in_time(trio: Cluster, number: int) -> bool:
+def write_in_time(trio: InProcessNodes, number: int) -> bool:
     try:
         write(trio.nodes[number], "INSERT INTO t VALUES (9)", timeout=0.5)
     except OperationalError:

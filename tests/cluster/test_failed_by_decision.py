@@ -15,13 +15,13 @@ from django_raftsqlite.node.apply import applier
 from django_raftsqlite.node.start import recovery
 from django_raftsqlite.node.start.recovery import plan_recovery
 from django_raftsqlite.sqlite.replay import machine
-from tests.support.nodes import Cluster, cluster, eventually, read, write
+from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 
 ENDLESS = "INSERT INTO t WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n"
 
 
 @contextlib.contextmanager
-def at_its_end(folder: Path, count: int) -> Iterator[Cluster]:
+def at_its_end(folder: Path, count: int) -> Iterator[InProcessNodes]:
     """Members that were stopped while they applied a statement without an end; one write came behind it."""
     with cluster(folder, count, timeout=3600.0, apply_timeout=1.0) as nodes:  # within its time budget
         write(nodes.nodes[0], "CREATE TABLE t (x)")

@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 
 from django_raftsqlite.exceptions import Unavailable
-from tests.support.nodes import Cluster, eventually, read, write
+from tests.support.nodes import InProcessNodes, eventually, read, write
 
 ROWS = "SELECT text FROM t ORDER BY rowid"
 
 
 @pytest.fixture
-def trio(tmp_path: Path) -> Iterator[Cluster]:
-    made = Cluster(tmp_path, 3, timeout=3.0)
+def trio(tmp_path: Path) -> Iterator[InProcessNodes]:
+    made = InProcessNodes(tmp_path, 3, timeout=3.0)
     try:
         made.start()
         made.leader()
@@ -28,7 +28,7 @@ def trio(tmp_path: Path) -> Iterator[Cluster]:
         made.close()
 
 
-def move(cluster: Cluster, number: int, to: Path, *, back: bool = False) -> None:
+def move(cluster: InProcessNodes, number: int, to: Path, *, back: bool = False) -> None:
     """Move the files of a stopped node into another folder, or those that are there back."""
     name = cluster.configs[number].name
     here, there = name.parent, to
@@ -40,7 +40,7 @@ def move(cluster: Cluster, number: int, to: Path, *, back: bool = False) -> None
 
 
 @pytest.mark.quick
-def test_an_old_disk_image_erases_nothing_on_a_member_with_newer_data(trio: Cluster, tmp_path: Path) -> None:
+def test_an_old_disk_image_erases_nothing_on_a_member_with_newer_data(trio: InProcessNodes, tmp_path: Path) -> None:
     """Members 0 and 1 acknowledge rows while 2 is away; then 1 gets last night's image, and goes on with 2.
 
     Both histories count to the same term, so that Raft's own comparison does not tell them apart.
@@ -85,7 +85,7 @@ def test_an_old_disk_image_erases_nothing_on_a_member_with_newer_data(trio: Clus
     assert read(trio.nodes[0], ROWS) == read(trio.nodes[1], ROWS)
 
 
-def test_a_folder_of_another_cluster_at_the_same_addresses_is_refused(trio: Cluster, tmp_path: Path) -> None:
+def test_a_folder_of_another_cluster_at_the_same_addresses_is_refused(trio: InProcessNodes, tmp_path: Path) -> None:
     """A staging site has its machines' addresses from the same range, and somebody copies the wrong folder."""
     trio.close()
     for number in range(3):

@@ -12,13 +12,13 @@ from django_raftsqlite import dbapi
 from django_raftsqlite.node.calls import Calls
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE_SKIP_LOCKED
-from tests.support.nodes import Cluster, cluster, read, write
+from tests.support.nodes import InProcessNodes, cluster, read, write
 
 NEXT = f"SELECT id FROM job WHERE worker IS NULL ORDER BY id LIMIT 1 {FOR_UPDATE_SKIP_LOCKED}"
 
 
 @pytest.fixture
-def trio(tmp_path: Path) -> Iterator[Cluster]:
+def trio(tmp_path: Path) -> Iterator[InProcessNodes]:
     # Nobody waits or is idle for so long, however busy the machine is.
     with cluster(tmp_path, 3, timeout=60.0, lease_timeout=60.0, election_timeout=3.0, durable=False) as made:
         made.leader()
@@ -46,7 +46,7 @@ def take_all(node: ProcessNode, worker: str) -> int:
 
 
 def test_polls_of_an_idle_queue_write_nothing_and_take_no_lease(
-    trio: Cluster, monkeypatch: pytest.MonkeyPatch
+    trio: InProcessNodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def begin(*_arguments: object, **_options: object) -> None:
         raise AssertionError("a poll wanted the write lease")
@@ -59,7 +59,7 @@ def test_polls_of_an_idle_queue_write_nothing_and_take_no_lease(
     assert trio.settle()["commit_index"] == before
 
 
-def test_workers_of_all_nodes_take_each_job_once_and_none_is_in_conflict(trio: Cluster) -> None:
+def test_workers_of_all_nodes_take_each_job_once_and_none_is_in_conflict(trio: InProcessNodes) -> None:
     numbers = "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n LIMIT 200)"
     write(trio.nodes[0], f"{numbers} INSERT INTO job(id) SELECT i FROM n")
     trio.settle()

@@ -22,14 +22,14 @@ from django_raftsqlite.node.fences import environment
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.sqlite.entry import Fence
 from django_raftsqlite.sqlite.replay import locks as applied
-from tests.support.nodes import Cluster, cluster, eventually, read, write
+from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 
 SOAK = "RAFTSQLITE_SOAK_SECONDS" in os.environ
 LEASE, LONG = (3.0, 20.0) if SOAK else (0.3, 0.9)
 
 
 @pytest.fixture(scope="module")
-def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[InProcessNodes]:
     with pytest.MonkeyPatch.context() as patches:
         if not SOAK:
             patches.setattr(applied, "MAX_STEP_MS", 50)
@@ -42,7 +42,7 @@ def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 @pytest.fixture
-def three(started: Cluster) -> Iterator[Cluster]:
+def three(started: InProcessNodes) -> Iterator[InProcessNodes]:
     """With an empty table, and all of them afterwards."""
     write(started.nodes[0], "CREATE TABLE t(a)")
     yield started
@@ -75,11 +75,11 @@ def in_thread(work: Callable[[], Any]) -> Callable[[], Any]:
     return result
 
 
-def connect(nodes: Cluster, number: int) -> dbapi.Connection:
+def connect(nodes: InProcessNodes, number: int) -> dbapi.Connection:
     return dbapi.connect(nodes.configs[number], node=nodes.nodes[number], isolation_level=None)
 
 
-def test_a_lock_outlives_a_long_transaction_which_keeps_its_place(three: Cluster) -> None:
+def test_a_lock_outlives_a_long_transaction_which_keeps_its_place(three: InProcessNodes) -> None:
     """Whoever holds the write lease keeps renewals out of the log, and others from taking the lock."""
     leader, follower = three.leader(), three.follower()
     held = take(three.nodes[follower], "a", lease=LEASE, wait=0)
@@ -99,7 +99,7 @@ def test_a_lock_outlives_a_long_transaction_which_keeps_its_place(three: Cluster
     other.release()
 
 
-def test_a_lock_outlives_a_table_rebuild_that_all_nodes_apply_for_long(three: Cluster) -> None:
+def test_a_lock_outlives_a_table_rebuild_that_all_nodes_apply_for_long(three: InProcessNodes) -> None:
     """Another node waits for it all the time. The rebuild is made more expensive until it takes long enough."""
     one, other = three.nodes[:2]
     write(one, "INSERT INTO t VALUES (1)")
@@ -125,7 +125,7 @@ def test_a_lock_outlives_a_table_rebuild_that_all_nodes_apply_for_long(three: Cl
 
 
 @pytest.mark.quick
-def test_a_holder_that_was_paused_beyond_its_lease_cannot_commit(three: Cluster) -> None:
+def test_a_holder_that_was_paused_beyond_its_lease_cannot_commit(three: InProcessNodes) -> None:
     """Nobody renews his lock meanwhile, and the log lives on."""
     one, other = three.nodes[:2]
     stopped = take(one, "a", lease=LEASE, wait=0)
@@ -148,7 +148,7 @@ def stop(held: Held) -> None:
     held._thread.join()
 
 
-def test_a_lock_outlives_the_leader(three: Cluster) -> None:
+def test_a_lock_outlives_the_leader(three: InProcessNodes) -> None:
     leader, follower = three.leader(), three.follower()
     held = take(three.nodes[follower], "a", lease=LEASE * 10, wait=0)
     three.nodes[leader].close()
@@ -168,7 +168,7 @@ def error_of(call: Callable[[], object]) -> Exception | None:
     return None
 
 
-def test_locks_wait_for_no_write_lease_that_is_kept_for_nothing(three: Cluster) -> None:
+def test_locks_wait_for_no_write_lease_that_is_kept_for_nothing(three: InProcessNodes) -> None:
     """The request would time out long before ``lease_timeout``."""
     leader, follower = three.leader(), three.follower()
     write(three.nodes[follower], "INSERT INTO t VALUES (0)")  # the cluster knows that process from now on
@@ -191,7 +191,7 @@ def test_there_are_no_locks_before_all_members_know_them(tmp_path: Path, monkeyp
 
 
 def test_a_command_under_a_lock_writes_nothing_when_another_one_has_it(
-    three: Cluster, monkeypatch: pytest.MonkeyPatch
+    three: InProcessNodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As `raft only` names the lock to the command and all that this starts. Other databases are not concerned."""
     one, other = three.nodes[:2]

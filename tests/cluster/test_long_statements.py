@@ -14,7 +14,7 @@ from django_raftsqlite.exceptions import CommitOutcomeUnknown, LeaseTimeout, Una
 from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
 from django_raftsqlite.sqlite.entry import result_digest
 from django_raftsqlite.sqlite.replay.parts import PART_BYTES
-from tests.support.nodes import DEADLINE, Cluster, cluster, eventually, read, statement, write
+from tests.support.nodes import DEADLINE, InProcessNodes, cluster, eventually, read, statement, write
 
 LONG = "INSERT INTO t (x) VALUES (hold())"
 
@@ -43,7 +43,7 @@ def hold() -> Iterator[Hold]:
 
 
 @contextmanager
-def trio_of(folder: Path, hold: Hold, **settings: Any) -> Iterator[Cluster]:
+def trio_of(folder: Path, hold: Hold, **settings: Any) -> Iterator[InProcessNodes]:
     with cluster(folder, 3, registrars=(hold.register,), **settings) as made:
         made.leader()
         for node in made.nodes:
@@ -56,7 +56,7 @@ def trio_of(folder: Path, hold: Hold, **settings: Any) -> Iterator[Cluster]:
 
 
 @pytest.fixture
-def trio(tmp_path: Path, hold: Hold) -> Iterator[Cluster]:
+def trio(tmp_path: Path, hold: Hold) -> Iterator[InProcessNodes]:
     # What stands still is to be the statement, and not a member for an election timeout.
     with trio_of(tmp_path, hold, election_timeout=1.0, durable=False) as made:
         yield made
@@ -95,7 +95,7 @@ def applying_for(node: Any, seconds: float) -> dict[str, Any] | None:
     return told if told is not None and told["seconds"] >= seconds else None
 
 
-def test_who_waits_for_a_long_statement_waits_longer_than_its_timeout(trio: Cluster, hold: Hold) -> None:
+def test_who_waits_for_a_long_statement_waits_longer_than_its_timeout(trio: InProcessNodes, hold: Hold) -> None:
     """Writes, transactions and linearizable reads alike; with the leader and the term as they were."""
     leader = trio.leader()
     term = trio.nodes[leader].status()["term"]
@@ -118,7 +118,7 @@ def test_who_waits_for_a_long_statement_waits_longer_than_its_timeout(trio: Clus
     assert all(node.status()["applying"] is None for node in trio.nodes)
 
 
-def test_status_shows_what_is_being_applied_and_since_when(trio: Cluster, hold: Hold) -> None:
+def test_status_shows_what_is_being_applied_and_since_when(trio: InProcessNodes, hold: Hold) -> None:
     """The text without its parameters, on the node itself and in what others know of it."""
     busy, other = trio.follower(), trio.leader()
     hold.nodes = (f"n{busy}",)
@@ -163,7 +163,7 @@ def test_a_statement_that_never_ends_is_named_when_the_time_is_up(tmp_path: Path
 
 
 def test_who_waits_for_a_large_transaction_to_be_sent_waits_longer(
-    trio: Cluster, monkeypatch: pytest.MonkeyPatch
+    trio: InProcessNodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As for a long statement: its lease may be held for longer than the others' timeout."""
     # On a busy machine a part comes later than it is sent; what is waited for is the same.
@@ -196,7 +196,7 @@ def test_who_waits_for_a_large_transaction_to_be_sent_waits_longer(
 
 
 def test_transactions_of_others_go_on_while_a_node_has_yet_to_apply_up_to_its_lease(
-    trio: Cluster, hold: Hold
+    trio: InProcessNodes, hold: Hold
 ) -> None:
     """The lease is lent to those behind it; it comes back when that node has caught up."""
     slow = trio.follower()

@@ -11,7 +11,7 @@ import pytest
 
 from django_raftsqlite.node.events import LeaderChanged, MemberChanged, NodeReady
 from django_raftsqlite.node.process import ProcessNode
-from tests.support.nodes import Cluster, cluster, eventually, read, write
+from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 
 
 class Observed(list[object]):
@@ -25,14 +25,14 @@ def observed() -> Observed:
 
 
 @pytest.fixture
-def trio(tmp_path: Path, observed: Observed) -> Iterator[Cluster]:
+def trio(tmp_path: Path, observed: Observed) -> Iterator[InProcessNodes]:
     with cluster(tmp_path, 3, durable=False, lease_timeout=None, observers=(observed,)) as made:
         write(made.nodes[made.leader()], "CREATE TABLE t (id INTEGER PRIMARY KEY, a TEXT)")
         made.settle()
         yield made
 
 
-def test_a_node_counts_what_its_processes_do_and_what_it_applies(trio: Cluster) -> None:
+def test_a_node_counts_what_its_processes_do_and_what_it_applies(trio: InProcessNodes) -> None:
     leader = trio.nodes[trio.leader()]
     before = leader.figures()
     for number in range(5):
@@ -48,7 +48,7 @@ def test_a_node_counts_what_its_processes_do_and_what_it_applies(trio: Cluster) 
     assert after["counters"]["elections"] >= 1
 
 
-def test_a_write_that_fails_is_counted_as_what_it_was(trio: Cluster) -> None:
+def test_a_write_that_fails_is_counted_as_what_it_was(trio: InProcessNodes) -> None:
     node = trio.nodes[trio.follower()]
     write(node, "INSERT INTO t VALUES (1, 'x')")
     before = node.figures()["writes"]
@@ -58,7 +58,7 @@ def test_a_write_that_fails_is_counted_as_what_it_was(trio: Cluster) -> None:
     assert (after["error"] - before["error"], after["done"] - before["done"]) == (1, 0)
 
 
-def test_waiting_for_the_lease_is_measured_and_who_waits_is_told(trio: Cluster) -> None:
+def test_waiting_for_the_lease_is_measured_and_who_waits_is_told(trio: InProcessNodes) -> None:
     node = trio.nodes[trio.leader()]
     first = node.begin({}, reason="UPDATE first", timeout=10.0)
     from threading import Thread
@@ -80,7 +80,7 @@ def test_waiting_for_the_lease_is_measured_and_who_waits_is_told(trio: Cluster) 
     assert _count(node.figures(), "lease_held") == waited + 1
 
 
-def test_an_attached_process_shows_the_metrics_of_the_host_and_adds_its_own(trio: Cluster) -> None:
+def test_an_attached_process_shows_the_metrics_of_the_host_and_adds_its_own(trio: InProcessNodes) -> None:
     number = trio.leader()
     host = trio.nodes[number]
     guest = ProcessNode(replace(trio.configs[number], host=False))
@@ -98,7 +98,7 @@ def test_an_attached_process_shows_the_metrics_of_the_host_and_adds_its_own(trio
     assert host.figures()["counters"]["rebases"] == 2, "what was noted last is told at the end"
 
 
-def test_members_tell_each_other_how_far_they_are_and_how_much_room_they_have(trio: Cluster) -> None:
+def test_members_tell_each_other_how_far_they_are_and_how_much_room_they_have(trio: InProcessNodes) -> None:
     node = trio.nodes[0]
 
     def known() -> list[dict[str, Any]]:
@@ -115,7 +115,7 @@ def test_members_tell_each_other_how_far_they_are_and_how_much_room_they_have(tr
         assert member["log_bytes"] > 0
 
 
-def test_each_node_tells_of_its_leader_and_that_it_is_ready(trio: Cluster, observed: Observed) -> None:
+def test_each_node_tells_of_its_leader_and_that_it_is_ready(trio: InProcessNodes, observed: Observed) -> None:
     def told(kind: type) -> set[str]:
         return {event.node for event in observed if isinstance(event, kind)}  # type: ignore[attr-defined]
 
@@ -130,7 +130,7 @@ def test_each_node_tells_of_its_leader_and_that_it_is_ready(trio: Cluster, obser
     )
 
 
-def test_each_node_tells_of_a_change_of_the_members(trio: Cluster, observed: Observed) -> None:
+def test_each_node_tells_of_a_change_of_the_members(trio: InProcessNodes, observed: Observed) -> None:
     trio.quiet()
 
     def told(change: str) -> set[str]:

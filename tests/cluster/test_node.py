@@ -43,13 +43,13 @@ from django_raftsqlite.node.requests import OriginClosed
 from django_raftsqlite.sqlite.entry import Result, Statement, Status, result_digest
 from django_raftsqlite.sqlite.errors import StatementError
 from tests.support.forks import in_child
-from tests.support.nodes import Cluster, cluster, eventually, read, statement, write
+from tests.support.nodes import InProcessNodes, cluster, eventually, read, statement, write
 
 NOBODY = 65534
 
 
 @pytest.fixture
-def trio(tmp_path: Path) -> Iterator[Cluster]:
+def trio(tmp_path: Path) -> Iterator[InProcessNodes]:
     # A transaction between two statements is not idle where the machine stands still.
     with cluster(tmp_path, 3, lease_timeout=None) as made:
         made.leader()
@@ -79,7 +79,7 @@ def run_where_it_is(session: WriteSession, sql: str, *parameters: Any) -> tuple[
 
 
 @pytest.mark.quick
-def test_a_write_on_any_node_is_applied_on_all(trio: Cluster) -> None:
+def test_a_write_on_any_node_is_applied_on_all(trio: InProcessNodes) -> None:
     for number, node in enumerate(trio.nodes):
         result = write(node, "INSERT INTO t (x) VALUES (?) RETURNING id, x", number)
         assert result.rows == [(number + 1, number)] and result.lastrowid == number + 1
@@ -89,7 +89,7 @@ def test_a_write_on_any_node_is_applied_on_all(trio: Cluster) -> None:
         assert read(node, "SELECT x FROM t ORDER BY id") == [(0,), (1,), (2,)]
 
 
-def test_a_statements_own_error_comes_back_from_every_node(trio: Cluster) -> None:
+def test_a_statements_own_error_comes_back_from_every_node(trio: InProcessNodes) -> None:
     write(trio.nodes[0], "INSERT INTO t VALUES (1, 'a')")
     for node in trio.nodes:
         with pytest.raises(StatementError, match=r"UNIQUE constraint failed: t\.id"):
@@ -98,7 +98,7 @@ def test_a_statements_own_error_comes_back_from_every_node(trio: Cluster) -> Non
 
 
 @pytest.mark.quick
-def test_a_transaction_sees_its_own_writes_and_the_others_see_them_after_commit(trio: Cluster) -> None:
+def test_a_transaction_sees_its_own_writes_and_the_others_see_them_after_commit(trio: InProcessNodes) -> None:
     node = trio.nodes[trio.follower()]
     session = node.begin({}, reason="test", timeout=5)
     sent, _ = run(session, "INSERT INTO t VALUES (7, 'mine')")
@@ -109,7 +109,7 @@ def test_a_transaction_sees_its_own_writes_and_the_others_see_them_after_commit(
     trio.settle()
 
 
-def test_a_rolled_back_transaction_leaves_nothing_and_frees_the_lease(trio: Cluster) -> None:
+def test_a_rolled_back_transaction_leaves_nothing_and_frees_the_lease(trio: InProcessNodes) -> None:
     session = trio.nodes[0].begin({}, reason="test", timeout=5)
     run(session, "INSERT INTO t VALUES (7, 'mine')")
     session.rollback()
@@ -120,7 +120,7 @@ def test_a_rolled_back_transaction_leaves_nothing_and_frees_the_lease(trio: Clus
 
 
 @pytest.mark.quick
-def test_transactions_of_all_nodes_run_one_after_the_other(trio: Cluster) -> None:
+def test_transactions_of_all_nodes_run_one_after_the_other(trio: InProcessNodes) -> None:
     """A read-modify-write loop on every node loses no update."""
     write(trio.nodes[0], "INSERT INTO t VALUES (1, 0)")
     failures: list[BaseException] = []
@@ -193,7 +193,7 @@ def past_the_lease(node: ProcessNode, sql: str) -> None:
     node.origin.forget(request)
 
 
-def test_a_long_statement_on_the_speculative_connection_does_not_hold_up_apply(trio: Cluster) -> None:
+def test_a_long_statement_on_the_speculative_connection_does_not_hold_up_apply(trio: InProcessNodes) -> None:
     """It is interrupted, and its transaction is to be run again."""
     leader = trio.leader()
     victim, other = trio.nodes[(leader + 1) % 3], trio.nodes[(leader + 2) % 3]
@@ -221,7 +221,7 @@ def test_a_long_statement_on_the_speculative_connection_does_not_hold_up_apply(t
     session.rollback()
 
 
-def test_a_transaction_whose_base_is_gone_is_refused_by_apply(trio: Cluster) -> None:
+def test_a_transaction_whose_base_is_gone_is_refused_by_apply(trio: InProcessNodes) -> None:
     """Whatever the lease says: here somebody writes while the transaction holds it."""
     node = trio.nodes[trio.follower()]
     writer = trio.nodes[trio.leader()]
@@ -239,7 +239,7 @@ def test_a_transaction_whose_base_is_gone_is_refused_by_apply(trio: Cluster) -> 
     assert read(trio.nodes[0], "SELECT id FROM t ORDER BY id") == [(0,), (2,)]
 
 
-def test_the_next_transaction_of_a_node_lies_on_top_of_those_that_are_being_committed(trio: Cluster) -> None:
+def test_the_next_transaction_of_a_node_lies_on_top_of_those_that_are_being_committed(trio: InProcessNodes) -> None:
     """It sees what they wrote, before that is applied, and is committed after them."""
     number = trio.follower()
     node, driver = trio.nodes[number], trio.host(number)._driver
@@ -271,7 +271,7 @@ def test_the_next_transaction_of_a_node_lies_on_top_of_those_that_are_being_comm
 
 
 @pytest.mark.parametrize("undone", [False, True])
-def test_what_saw_a_write_that_is_being_committed_does_not_end_before_it(trio: Cluster, undone: bool) -> None:
+def test_what_saw_a_write_that_is_being_committed_does_not_end_before_it(trio: InProcessNodes, undone: bool) -> None:
     """Also when it has nothing to commit itself: what it saw could still be lost."""
     number = trio.follower()
     node, driver = trio.nodes[number], trio.host(number)._driver
@@ -310,7 +310,7 @@ def test_what_saw_a_write_that_is_being_committed_does_not_end_before_it(trio: C
     assert not second.committed
 
 
-def test_what_read_under_a_lease_that_is_gone_does_not_end_as_if_it_had_held_it(trio: Cluster) -> None:
+def test_what_read_under_a_lease_that_is_gone_does_not_end_as_if_it_had_held_it(trio: InProcessNodes) -> None:
     """A node that hears nothing cannot know whose the lease is now; COMMIT asks, also when it has nothing to send."""
     number = trio.follower()
     node, driver = trio.nodes[number], trio.host(number)._driver
@@ -346,7 +346,7 @@ def test_what_read_under_a_lease_that_is_gone_does_not_end_as_if_it_had_held_it(
     assert [type(error) for error in ended] == [TransactionConflict]
 
 
-def test_what_lies_on_top_of_a_transaction_that_failed_is_gone_with_it(trio: Cluster) -> None:
+def test_what_lies_on_top_of_a_transaction_that_failed_is_gone_with_it(trio: InProcessNodes) -> None:
     """The second was to see the first's write; run again, it does not."""
     number = trio.follower()
     node, host = trio.nodes[number], trio.host(number)
@@ -396,7 +396,7 @@ def increment_locked(node: ProcessNode, readers: Readers, table: str, timeout: f
     locked.commit()
 
 
-def test_the_commits_of_a_run_leave_before_its_lease(trio: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_commits_of_a_run_leave_before_its_lease(trio: InProcessNodes, monkeypatch: pytest.MonkeyPatch) -> None:
     """However many of a node's transactions wait, and wherever its run ends: what the next one reads has them."""
     monkeypatch.setattr(
         "django_raftsqlite.node.cluster.sequencer.RUN_SECONDS", 0.002
@@ -476,7 +476,7 @@ def test_what_a_transaction_has_locked_stays_locked_while_leadership_moves(
 
 
 @pytest.mark.quick
-def test_acknowledged_writes_survive_a_change_of_leader_exactly_once(trio: Cluster) -> None:
+def test_acknowledged_writes_survive_a_change_of_leader_exactly_once(trio: InProcessNodes) -> None:
     acknowledged: list[int] = []
     unknown: list[int] = []
     stop = threading.Event()
@@ -517,7 +517,7 @@ def test_acknowledged_writes_survive_a_change_of_leader_exactly_once(trio: Clust
 
 
 @pytest.mark.quick
-def test_without_a_quorum_writes_and_leader_reads_say_so_and_local_reads_go_on(trio: Cluster) -> None:
+def test_without_a_quorum_writes_and_leader_reads_say_so_and_local_reads_go_on(trio: InProcessNodes) -> None:
     write(trio.nodes[0], "INSERT INTO t VALUES (1, 'a')")
     trio.settle()
     survivor = trio.nodes[0]
@@ -534,7 +534,7 @@ def test_without_a_quorum_writes_and_leader_reads_say_so_and_local_reads_go_on(t
     assert read(survivor, "SELECT x FROM t") == [("a",)]
 
 
-def test_a_leader_read_on_a_follower_sees_what_was_acknowledged_anywhere(trio: Cluster) -> None:
+def test_a_leader_read_on_a_follower_sees_what_was_acknowledged_anywhere(trio: InProcessNodes) -> None:
     follower, other = trio.follower(), trio.leader()
     for number in range(30):
         write(trio.nodes[other], "INSERT INTO t (x) VALUES (?)", number)
@@ -908,7 +908,7 @@ def test_a_file_that_was_changed_while_its_node_was_stopped_is_not_believed(tmp_
 
 def test_a_database_that_is_not_the_clusters_is_not_taken_into_a_new_cluster(tmp_path: Path) -> None:
     """One node would begin with rows that the others never get."""
-    made = Cluster(tmp_path, 3)
+    made = InProcessNodes(tmp_path, 3)
     stranger = apsw.Connection(str(made.configs[0].name))
     stranger.execute("CREATE TABLE theirs (x)").close()
     stranger.close()

@@ -22,7 +22,7 @@ from django_raftsqlite.node.api import NodeConfig, TLSFiles
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.start import members_file as roster
 from django_raftsqlite.node.start.recovery import plan_recovery, readdress
-from tests.support.nodes import Cluster, cluster, eventually, read, statement
+from tests.support.nodes import InProcessNodes, cluster, eventually, read, statement
 from tests.support.ports import free_ports
 
 both_credentials = pytest.mark.parametrize("trio", ["certificates", "secret"], indirect=True)
@@ -31,8 +31,8 @@ both_credentials = pytest.mark.parametrize("trio", ["certificates", "secret"], i
 @contextmanager
 def secured_cluster(
     folder: Path, count: int, credentials: str = "certificates", **settings: Any
-) -> Iterator[Cluster]:
-    made = Cluster(folder, count, **settings)
+) -> Iterator[InProcessNodes]:
+    made = InProcessNodes(folder, count, **settings)
     if credentials == "certificates":
         init_authority(folder, "tests", 1)
         issue_certificate(folder, ["127.0.0.1"], 1, folder)
@@ -44,11 +44,11 @@ def secured_cluster(
         yield made
 
 
-def change(trio: Cluster, verb: str, address: str, *, learner: bool = False) -> str:
+def change(trio: InProcessNodes, verb: str, address: str, *, learner: bool = False) -> str:
     return trio.open_nodes()[0].backend().change_members(verb, address, learner=learner, timeout=20)
 
 
-def wipe(trio: Cluster, number: int, **settings: Any) -> None:
+def wipe(trio: InProcessNodes, number: int, **settings: Any) -> None:
     """Stop a node, delete its files, and change its settings."""
     config = trio.configs[number]
     trio.nodes[number].close()
@@ -58,7 +58,7 @@ def wipe(trio: Cluster, number: int, **settings: Any) -> None:
     trio.configs[number] = replace(config, **settings)
 
 
-def newcomer(trio: Cluster, **settings: Any) -> int:
+def newcomer(trio: InProcessNodes, **settings: Any) -> int:
     """Start a node that asks the last member to be admitted; its number. Without a secret, it is announced first."""
     (port,) = free_ports(1)
     address = f"127.0.0.1:{port}"
@@ -73,15 +73,15 @@ def newcomer(trio: Cluster, **settings: Any) -> int:
     return len(trio.nodes) - 1
 
 
-def write(trio: Cluster, number: int, value: int) -> None:
+def write(trio: InProcessNodes, number: int, value: int) -> None:
     trio.nodes[number].submit(statement("INSERT INTO t VALUES (?)", value), {}, solo=False, timeout=10)
 
 
-def roles(trio: Cluster, number: int = 0) -> dict[str, str]:
+def roles(trio: InProcessNodes, number: int = 0) -> dict[str, str]:
     return {member["address"]: member["role"] for member in trio.nodes[number].status()["members"]}
 
 
-def count(trio: Cluster, number: int) -> int:
+def count(trio: InProcessNodes, number: int) -> int:
     trio.nodes[number].read_barrier(timeout=10)
     readers = trio.nodes[number].readers
     reader = readers.acquire()
@@ -99,7 +99,7 @@ def trio(tmp_path: Path, request: pytest.FixtureRequest) -> Any:
         yield trio
 
 
-def is_voter(trio: Cluster, number: int) -> bool:
+def is_voter(trio: InProcessNodes, number: int) -> bool:
     return roles(trio).get(trio.peers[number]) in {"leader", "follower"}
 
 
@@ -118,7 +118,7 @@ def refuses_reads(node: ProcessNode) -> None:
 
 
 @both_credentials
-def test_a_node_joins_becomes_a_voter_and_is_removed(trio: Cluster) -> None:
+def test_a_node_joins_becomes_a_voter_and_is_removed(trio: InProcessNodes) -> None:
     for value in range(20):
         write(trio, 0, value)
     joined = newcomer(trio)
@@ -145,7 +145,7 @@ def test_a_node_joins_becomes_a_voter_and_is_removed(trio: Cluster) -> None:
 
 
 @both_credentials
-def test_a_node_that_was_removed_while_it_was_away_learns_of_it_when_it_comes_back(trio: Cluster) -> None:
+def test_a_node_that_was_removed_while_it_was_away_learns_of_it_when_it_comes_back(trio: InProcessNodes) -> None:
     """It has the lowest address, so it is not the one that dials."""
     trio.quiet()
     away = trio.peers.index(min(trio.peers))
@@ -158,7 +158,7 @@ def test_a_node_that_was_removed_while_it_was_away_learns_of_it_when_it_comes_ba
     assert trio.peers[away] not in roles(trio, (away + 1) % 3)
 
 
-def test_a_certificate_alone_admits_nobody_and_raft_add_does(trio: Cluster) -> None:
+def test_a_certificate_alone_admits_nobody_and_raft_add_does(trio: InProcessNodes) -> None:
     trio.quiet()
     stop(trio, 2)
     change(trio, "remove", trio.peers[2])
@@ -170,7 +170,7 @@ def test_a_certificate_alone_admits_nobody_and_raft_add_does(trio: Cluster) -> N
     eventually(lambda: is_voter(trio, 2), "it votes")
 
 
-def test_a_member_that_was_away_follows_a_leader_that_joined_meanwhile(trio: Cluster) -> None:
+def test_a_member_that_was_away_follows_a_leader_that_joined_meanwhile(trio: InProcessNodes) -> None:
     """Its log does not know the leader, whose certificate alone gets no session."""
     trio.quiet()
     stop(trio, 2)
@@ -202,7 +202,7 @@ def test_a_newcomer_is_not_promoted_while_a_command_hosts_it(tmp_path: Path) -> 
 
 
 @both_credentials
-def test_an_empty_node_is_admitted_with_the_present_voters_as_its_peers(trio: Cluster) -> None:
+def test_an_empty_node_is_admitted_with_the_present_voters_as_its_peers(trio: InProcessNodes) -> None:
     """The check W005 advises these peers, although they are not the initial members: on a new machine or disk."""
     trio.quiet()
     stop(trio, 2)
@@ -253,7 +253,7 @@ def test_a_cluster_that_took_a_database_over_gives_all_of_it_to_who_joins(tmp_pa
         one.settle()
 
 
-def test_a_learner_reads_forwards_writes_and_does_not_vote(trio: Cluster) -> None:
+def test_a_learner_reads_forwards_writes_and_does_not_vote(trio: InProcessNodes) -> None:
     joined = newcomer(trio, learner=True)
     eventually(lambda: roles(trio).get(trio.peers[joined]) == "learner", "it is a learner")
     write(trio, joined, 1)
@@ -263,7 +263,7 @@ def test_a_learner_reads_forwards_writes_and_does_not_vote(trio: Cluster) -> Non
         trio.nodes[0].backend().change_members("transfer", trio.peers[joined], learner=False, timeout=5)
 
 
-def test_leadership_is_transferred_to_the_named_member_under_writes(trio: Cluster) -> None:
+def test_leadership_is_transferred_to_the_named_member_under_writes(trio: InProcessNodes) -> None:
     for value in range(4):
         to = trio.follower()
         write(trio, to, value)
@@ -276,7 +276,7 @@ def test_leadership_is_transferred_to_the_named_member_under_writes(trio: Cluste
 
 
 @pytest.mark.parametrize("file_is_left", [False, True])
-def test_a_member_whose_folder_is_lost_is_admitted_again_by_itself(trio: Cluster, file_is_left: bool) -> None:
+def test_a_member_whose_folder_is_lost_is_admitted_again_by_itself(trio: InProcessNodes, file_is_left: bool) -> None:
     """Without its log the database file is of no use, whatever it holds."""
     for value in range(10):
         write(trio, 0, value)
@@ -296,7 +296,7 @@ def test_a_member_whose_folder_is_lost_is_admitted_again_by_itself(trio: Cluster
     trio.settle()
 
 
-def test_what_is_not_possible_is_refused_with_its_reason(trio: Cluster) -> None:
+def test_what_is_not_possible_is_refused_with_its_reason(trio: InProcessNodes) -> None:
     with pytest.raises(OperationalError, match=r"127\.0\.0\.1:1 is not a member; the members are"):
         trio.nodes[0].backend().change_members("remove", "127.0.0.1:1", learner=False, timeout=5)
     with pytest.raises(OperationalError, match="is a voter already"):
@@ -306,11 +306,11 @@ def test_what_is_not_possible_is_refused_with_its_reason(trio: Cluster) -> None:
     assert trio.nodes[0].backend().change_members("add", "127.0.0.1:1", learner=True, timeout=5) == said
 
 
-def stop(trio: Cluster, number: int) -> None:
+def stop(trio: InProcessNodes, number: int) -> None:
     trio.nodes[number].close()
 
 
-def test_a_new_cluster_may_begin_at_a_new_address(trio: Cluster) -> None:
+def test_a_new_cluster_may_begin_at_a_new_address(trio: InProcessNodes) -> None:
     write(trio, 0, 1)
     trio.settle()
     for number in range(3):
@@ -324,7 +324,7 @@ def test_a_new_cluster_may_begin_at_a_new_address(trio: Cluster) -> None:
     assert count(trio, 0) == 2
 
 
-def test_a_log_that_is_not_the_databases_begins_no_new_cluster(trio: Cluster) -> None:
+def test_a_log_that_is_not_the_databases_begins_no_new_cluster(trio: InProcessNodes) -> None:
     """A folder was copied from another member, or the file was: what only one of them has would be lost."""
     write(trio, 0, 1)
     trio.settle()
@@ -339,7 +339,7 @@ def test_a_log_that_is_not_the_databases_begins_no_new_cluster(trio: Cluster) ->
         plan_recovery(trio.configs[1], [trio.peers[1]])
 
 
-def test_a_sole_surviving_node_founds_a_new_cluster_with_its_data(trio: Cluster) -> None:
+def test_a_sole_surviving_node_founds_a_new_cluster_with_its_data(trio: InProcessNodes) -> None:
     """Those of the old cluster are strangers to it; with empty folders they join, and everybody has the same."""
     for value in range(10):
         write(trio, 0, value)
@@ -381,7 +381,7 @@ def test_a_sole_surviving_node_founds_a_new_cluster_with_its_data(trio: Cluster)
     trio.settle()
 
 
-def test_all_members_may_have_new_addresses_at_once(trio: Cluster) -> None:
+def test_all_members_may_have_new_addresses_at_once(trio: InProcessNodes) -> None:
     """Also one that was behind: what it gets first names the old ones."""
     trio.quiet()
     away = trio.follower()

@@ -28,7 +28,7 @@ from django_raftsqlite.node.api import ArchiveConfig
 from django_raftsqlite.node.log import archive
 from django_raftsqlite.node.registry import close_node
 from tests.support import poison
-from tests.support.nodes import Cluster, cluster, eventually, read, write
+from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 from tests.support.seeds import choose_seed
 from tests.support.shortages import fails_once
 
@@ -41,7 +41,7 @@ def place(tmp_path: Path) -> Folder:
 
 
 @pytest.fixture
-def trio(tmp_path: Path, place: Folder) -> Iterator[Cluster]:
+def trio(tmp_path: Path, place: Folder) -> Iterator[InProcessNodes]:
     config = ArchiveConfig(lambda: place, 0.1, 10**6)
     with cluster(tmp_path, 3, durable=False, log_entries=60, archive=config) as made:
         made.leader()
@@ -50,7 +50,7 @@ def trio(tmp_path: Path, place: Folder) -> Iterator[Cluster]:
         yield made
 
 
-def begun(trio: Cluster) -> dict[str, Any]:
+def begun(trio: InProcessNodes) -> dict[str, Any]:
     """Wait until the log has its archive on all nodes; what the leader says of it."""
 
     def there() -> dict[str, Any] | None:
@@ -61,7 +61,7 @@ def begun(trio: Cluster) -> dict[str, Any]:
     return found
 
 
-def archived(trio: Cluster) -> int:
+def archived(trio: InProcessNodes) -> int:
     """Wait until all that is committed now is archived; its index."""
     index: int = trio.settle()["applied_index"]
 
@@ -73,7 +73,7 @@ def archived(trio: Cluster) -> int:
     return index
 
 
-def back_up(trio: Cluster, number: int, place: Folder) -> Any:
+def back_up(trio: InProcessNodes, number: int, place: Folder) -> Any:
     """Take a backup on a node, through the process's own share of it."""
     config = trio.configs[number]
     try:
@@ -96,7 +96,7 @@ def manifests(place: Folder) -> list[Manifest]:
     return [each.manifest for each in find_backups(place) if each.manifest is not None]
 
 
-def state_at(trio: Cluster, place: Folder, target: Target, path: Path) -> Reached:
+def state_at(trio: InProcessNodes, place: Folder, target: Target, path: Path) -> Reached:
     path.unlink(missing_ok=True)
     for left in path.parent.glob(f"{path.name}-*"):
         left.unlink()
@@ -114,7 +114,9 @@ def content(path: Path) -> list[tuple[Any, ...]]:
 
 
 @pytest.mark.slow
-def test_twenty_moments_of_a_history_under_leader_changes(trio: Cluster, place: Folder, tmp_path: Path) -> None:
+def test_twenty_moments_of_a_history_under_leader_changes(
+    trio: InProcessNodes, place: Folder, tmp_path: Path
+) -> None:
     """By index and by time: exactly what was there then, with the digest that the cluster had.
 
     Ten of its deletions, each undone and done again on the running cluster: restored to the index before it, the row
@@ -198,7 +200,7 @@ def clock_of(payload: bytes) -> int:
     return decode_entry(payload).clock if payload else 0
 
 
-def test_a_deleted_row_is_back_on_all_nodes_with_equal_digests(trio: Cluster, place: Folder) -> None:
+def test_a_deleted_row_is_back_on_all_nodes_with_equal_digests(trio: InProcessNodes, place: Folder) -> None:
     """Restored to the index before it was deleted it is there, to that index it is not; moments before a restore
     can be had after it, too."""
     write(trio.nodes[0], "INSERT INTO t (id, x) VALUES (1, 'known')")
@@ -231,7 +233,7 @@ def test_a_deleted_row_is_back_on_all_nodes_with_equal_digests(trio: Cluster, pl
     close_node(trio.configs[0].name)
 
 
-def test_segments_from_before_the_oldest_backup_can_go(trio: Cluster, place: Folder, tmp_path: Path) -> None:
+def test_segments_from_before_the_oldest_backup_can_go(trio: InProcessNodes, place: Folder, tmp_path: Path) -> None:
     """And nothing that a backup leads on from."""
     assert prune_archive([], place, Owner("default")) == 0
     for number in range(3):
@@ -249,7 +251,7 @@ def test_segments_from_before_the_oldest_backup_can_go(trio: Cluster, place: Fol
     assert state_at(trio, place, Target(index), tmp_path / "then").index == index
 
 
-def test_the_end_of_the_archive_is_told(trio: Cluster, place: Folder, tmp_path: Path) -> None:
+def test_the_end_of_the_archive_is_told(trio: InProcessNodes, place: Folder, tmp_path: Path) -> None:
     """A moment behind it cannot be complete, an index behind it cannot be had."""
     back_up(trio, 0, place)
     write(trio.nodes[0], "INSERT INTO t (x) VALUES (1)")
@@ -260,7 +262,7 @@ def test_the_end_of_the_archive_is_told(trio: Cluster, place: Folder, tmp_path: 
         state_at(trio, place, Target(index + 1000), tmp_path / "then")
 
 
-def test_what_the_archive_lacks_is_told(trio: Cluster, place: Folder, tmp_path: Path) -> None:
+def test_what_the_archive_lacks_is_told(trio: InProcessNodes, place: Folder, tmp_path: Path) -> None:
     """A segment that is gone or damaged; a backup that is not of this log; a moment before all backups."""
     with pytest.raises(UnreachableTarget, match="no backup of this database has been taken since"):
         state_at(trio, place, Target(5), tmp_path / "then")
@@ -287,7 +289,9 @@ def test_what_the_archive_lacks_is_told(trio: Cluster, place: Folder, tmp_path: 
     assert state_at(trio, place, Target(index), tmp_path / "then").index == index
 
 
-def test_a_backup_that_the_entries_do_not_lead_to_is_found(trio: Cluster, place: Folder, tmp_path: Path) -> None:
+def test_a_backup_that_the_entries_do_not_lead_to_is_found(
+    trio: InProcessNodes, place: Folder, tmp_path: Path
+) -> None:
     """Either it or the archive is of another history."""
     back_up(trio, 0, place)
     write(trio.nodes[0], "INSERT INTO t (x) VALUES (1)")
@@ -339,7 +343,7 @@ def test_a_storage_that_is_down_stops_nobody_and_the_log_waits_for_it(tmp_path: 
         assert node.status()["archive"]["problem"] is None
 
 
-def test_a_restore_without_a_moment_fails_before_anything_changes(trio: Cluster, place: Folder) -> None:
+def test_a_restore_without_a_moment_fails_before_anything_changes(trio: InProcessNodes, place: Folder) -> None:
     """And says why."""
     with pytest.raises(RestoreFailed, match="no backup"), from_moment(trio.configs[0], kept(place), Target(3)):
         pass

@@ -12,9 +12,9 @@ import pytest
 from django_raftsqlite.management.text import render
 from django_raftsqlite.node.cluster import preference
 from django_raftsqlite.node.process import ProcessNode
-from tests.support.nodes import DEADLINE, Cluster, eventually, read, write
+from tests.support.nodes import DEADLINE, InProcessNodes, eventually, read, write
 
-Start = Callable[..., Cluster]
+Start = Callable[..., InProcessNodes]
 
 
 @pytest.fixture
@@ -22,8 +22,8 @@ def start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Start]:
     monkeypatch.setattr(preference, "STEADY_SECONDS", 0.2)
     with ExitStack() as stack:
 
-        def started(*priorities: int, zones: str = "abc") -> Cluster:
-            cluster = Cluster(tmp_path, 3, durable=False)
+        def started(*priorities: int, zones: str = "abc") -> InProcessNodes:
+            cluster = InProcessNodes(tmp_path, 3, durable=False)
             stack.callback(cluster.close)
             for number, (priority, zone) in enumerate(zip(priorities, zones, strict=True)):
                 cluster.configs[number] = replace(cluster.configs[number], priority=priority, zone=zone)

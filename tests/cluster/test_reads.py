@@ -16,13 +16,13 @@ from django_raftsqlite.raft.member import leases
 from django_raftsqlite.raft.members import MAX_READ_LEASE_MS
 from django_raftsqlite.sqlite.errors import NodeFault
 from django_raftsqlite.sqlite.tables import read_base
-from tests.support.nodes import Cluster, cluster, eventually, read, write
+from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 
 HOUR = 3600.0
 
 
 @pytest.fixture
-def trio(tmp_path: Path) -> Iterator[Cluster]:
+def trio(tmp_path: Path) -> Iterator[InProcessNodes]:
     with cluster(tmp_path, 3) as made:
         made.leader()
         write(made.nodes[0], "CREATE TABLE t (x)")
@@ -31,7 +31,7 @@ def trio(tmp_path: Path) -> Iterator[Cluster]:
 
 
 @pytest.fixture
-def guest(trio: Cluster) -> Iterator[ProcessNode]:
+def guest(trio: InProcessNodes) -> Iterator[ProcessNode]:
     """A second process of a follower's machine, as far as the node is concerned."""
     node = ProcessNode(trio.configs[trio.follower()])
     yield node
@@ -51,7 +51,7 @@ def counted(monkeypatch: pytest.MonkeyPatch, owner: Any, name: str) -> Callable[
     return lambda: len(calls)
 
 
-def questions(monkeypatch: pytest.MonkeyPatch, trio: Cluster) -> Callable[[], int]:
+def questions(monkeypatch: pytest.MonkeyPatch, trio: InProcessNodes) -> Callable[[], int]:
     """How many ReadIndex questions the followers ask from now on; the leader's core has its handlers in a table."""
     ready = [trio.host(number)._measures for number in range(len(trio.nodes))]
     eventually(lambda: all(measures._ready for measures in ready), "each has asked once, to know when it is ready")
@@ -85,7 +85,7 @@ def in_threads(count: int, action: Callable[[], None]) -> None:
 
 
 def test_many_bounded_readers_share_the_leaders_word(
-    trio: Cluster, guest: ProcessNode, monkeypatch: pytest.MonkeyPatch
+    trio: InProcessNodes, guest: ProcessNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Those that come while a question is under way share the next one; then nobody asks for half an hour."""
     follower = trio.nodes[trio.follower()]
@@ -112,7 +112,7 @@ def test_many_bounded_readers_share_the_leaders_word(
 
 
 def test_an_attached_process_asks_its_host_only_now_and_then(
-    trio: Cluster, guest: ProcessNode, monkeypatch: pytest.MonkeyPatch
+    trio: InProcessNodes, guest: ProcessNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     guest.limit_staleness(HOUR, timeout=10)
     assert not guest.hosting
@@ -123,7 +123,7 @@ def test_an_attached_process_asks_its_host_only_now_and_then(
 
 
 def test_the_question_is_asked_again_before_anybody_has_to_wait(
-    trio: Cluster, monkeypatch: pytest.MonkeyPatch
+    trio: InProcessNodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked = questions(monkeypatch, trio)
     host = trio.host(trio.follower())
@@ -138,7 +138,7 @@ def test_the_question_is_asked_again_before_anybody_has_to_wait(
     assert (asked() - before, waits()) == (1, 0)
 
 
-def test_nobody_asks_where_nobody_reads_at_this_level(trio: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nobody_asks_where_nobody_reads_at_this_level(trio: InProcessNodes, monkeypatch: pytest.MonkeyPatch) -> None:
     asked = questions(monkeypatch, trio)
     for number in range(20):
         for node in trio.nodes:
@@ -149,7 +149,7 @@ def test_nobody_asks_where_nobody_reads_at_this_level(trio: Cluster, monkeypatch
 
 
 def test_a_stuck_node_serves_bounded_reads_while_it_may_and_refuses_the_others_at_once(
-    trio: Cluster, monkeypatch: pytest.MonkeyPatch
+    trio: InProcessNodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It says why, and nobody waits for what cannot come."""
     number = trio.follower()
@@ -176,7 +176,7 @@ def test_a_stuck_node_serves_bounded_reads_while_it_may_and_refuses_the_others_a
 
 
 @pytest.mark.quick
-def test_a_version_that_was_seen_elsewhere_is_waited_for(trio: Cluster, guest: ProcessNode) -> None:
+def test_a_version_that_was_seen_elsewhere_is_waited_for(trio: InProcessNodes, guest: ProcessNode) -> None:
     writer = trio.nodes[trio.leader()]
     for number in range(30):
         write(writer, "INSERT INTO t VALUES (?)", number)
@@ -188,7 +188,9 @@ def test_a_version_that_was_seen_elsewhere_is_waited_for(trio: Cluster, guest: P
         assert read(node, "SELECT max(x) FROM t") == [(number,)]
 
 
-def test_what_the_cluster_never_had_is_told_from_what_this_node_lacks(trio: Cluster, guest: ProcessNode) -> None:
+def test_what_the_cluster_never_had_is_told_from_what_this_node_lacks(
+    trio: InProcessNodes, guest: ProcessNode
+) -> None:
     """The leader has confirmed that all it has committed is here."""
     base = trio.host(trio.leader())._applier.state.base
     for node in (*trio.nodes, guest):
@@ -197,7 +199,7 @@ def test_what_the_cluster_never_had_is_told_from_what_this_node_lacks(trio: Clus
 
 
 def test_an_apply_that_lags_is_waited_for_even_when_the_leader_says_nothing(
-    trio: Cluster, monkeypatch: pytest.MonkeyPatch
+    trio: InProcessNodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The node has the entry: it needs no leader to apply it."""
     number = trio.follower()
@@ -231,7 +233,7 @@ def get_long_lease(monkeypatch: pytest.MonkeyPatch, node: ProcessNode) -> None:
 
 @pytest.mark.quick
 def test_an_attached_process_reads_current_data_without_calling_its_host(
-    trio: Cluster, guest: ProcessNode, monkeypatch: pytest.MonkeyPatch
+    trio: InProcessNodes, guest: ProcessNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     get_long_lease(monkeypatch, guest)
     for number in range(1, 21):
@@ -250,7 +252,7 @@ def test_an_attached_process_reads_current_data_without_calling_its_host(
 @pytest.mark.quick
 @pytest.mark.parametrize("role", ["follower", "leader"])
 def test_no_write_waits_for_the_lease_of_a_host_that_has_stopped(
-    trio: Cluster, role: str, monkeypatch: pytest.MonkeyPatch
+    trio: InProcessNodes, role: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     number = getattr(trio, role)()
     get_long_lease(monkeypatch, trio.nodes[number])

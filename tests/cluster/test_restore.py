@@ -15,7 +15,7 @@ from django_raftsqlite import dbapi
 from django_raftsqlite.exceptions import OperationalError, TransactionConflict
 from django_raftsqlite.sqlite.file.copying import Layout
 from django_raftsqlite.sqlite.replay.restoring import keep_counters, prepare
-from tests.support.nodes import Cluster, cluster, eventually, read, write
+from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 
 ROWS = 3_000
 
@@ -32,7 +32,7 @@ def prepared(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def trio(tmp_path: Path) -> Iterator[Cluster]:
+def trio(tmp_path: Path) -> Iterator[InProcessNodes]:
     with cluster(tmp_path, 3, durable=False, log_entries=50) as made:
         made.leader()
         write(made.nodes[0], "CREATE TABLE t (id INTEGER PRIMARY KEY, x)")
@@ -40,7 +40,7 @@ def trio(tmp_path: Path) -> Iterator[Cluster]:
         yield made
 
 
-def restored(trio: Cluster, lineage: bytes) -> None:
+def restored(trio: InProcessNodes, lineage: bytes) -> None:
     """All open nodes have the content, the same lineage, version and digest; and what is written goes on."""
     status = trio.settle()
     assert status["lineage"] == lineage.hex()
@@ -52,7 +52,7 @@ def restored(trio: Cluster, lineage: bytes) -> None:
 
 
 @pytest.mark.quick
-def test_all_members_have_the_content_of_the_file(trio: Cluster, prepared: Path) -> None:
+def test_all_members_have_the_content_of_the_file(trio: InProcessNodes, prepared: Path) -> None:
     """Sent through a follower; progress is told."""
     told: list[int] = []
     for _ in range(20):
@@ -86,7 +86,7 @@ def test_all_members_keep_the_counters_that_they_have_when_the_restore_is_applie
         assert [read(each, "SELECT id FROM t") for each in made.nodes] == [[(7,), (following,)]] * 3
 
 
-def test_a_member_that_is_away_gets_it_when_it_is_back(trio: Cluster, prepared: Path) -> None:
+def test_a_member_that_is_away_gets_it_when_it_is_back(trio: InProcessNodes, prepared: Path) -> None:
     """By the log, or, when that was cut, by a copy."""
     away = trio.follower()
     trio.nodes[away].close()
@@ -100,7 +100,7 @@ def test_a_member_that_is_away_gets_it_when_it_is_back(trio: Cluster, prepared: 
 @pytest.mark.slow
 @pytest.mark.parametrize("parts", [0, 3, 6])
 def test_a_leader_that_ends_on_the_way_does_not_keep_it_from_being_whole(
-    trio: Cluster, prepared: Path, parts: int
+    trio: InProcessNodes, prepared: Path, parts: int
 ) -> None:
     """The author sends what is not known to be applied to the next leader, under the same ids."""
     leader = trio.leader()
@@ -123,7 +123,7 @@ def test_a_leader_that_ends_on_the_way_does_not_keep_it_from_being_whole(
     restored(trio, lineage)
 
 
-def test_an_author_that_gives_up_on_the_way_has_changed_nothing(trio: Cluster, prepared: Path) -> None:
+def test_an_author_that_gives_up_on_the_way_has_changed_nothing(trio: InProcessNodes, prepared: Path) -> None:
     """The parts it sent go when its origin is closed."""
     write(trio.nodes[0], "INSERT INTO t (x) VALUES ('here')")
     lineage = trio.settle()["lineage"]
@@ -145,7 +145,7 @@ def test_an_author_that_gives_up_on_the_way_has_changed_nothing(trio: Cluster, p
 
 
 def test_a_transaction_that_was_open_is_a_conflict_even_where_all_looks_the_same(
-    trio: Cluster, prepared: Path
+    trio: InProcessNodes, prepared: Path
 ) -> None:
     """What was decided on the former content must not be written onto another."""
     node = trio.nodes[trio.follower()]
@@ -172,7 +172,7 @@ def test_a_transaction_that_was_open_is_a_conflict_even_where_all_looks_the_same
     assert read(node, "SELECT count(*) FROM t") == [(ROWS,)]
 
 
-def test_writers_go_on_and_what_they_were_told_is_true(trio: Cluster, prepared: Path) -> None:
+def test_writers_go_on_and_what_they_were_told_is_true(trio: InProcessNodes, prepared: Path) -> None:
     """Each write is in the former content, or behind the restore on all nodes; none fails, none is doubled."""
     stop = threading.Event()
     counts: list[int] = []
@@ -204,7 +204,9 @@ def test_writers_go_on_and_what_they_were_told_is_true(trio: Cluster, prepared: 
     print(f"{sum(counts)} writes, {read(trio.nodes[0], 'SELECT count(*) FROM t')[0][0] - ROWS} behind the restore")
 
 
-def test_a_node_that_is_stopped_before_it_applies_it_does_so_when_it_is_back(trio: Cluster, prepared: Path) -> None:
+def test_a_node_that_is_stopped_before_it_applies_it_does_so_when_it_is_back(
+    trio: InProcessNodes, prepared: Path
+) -> None:
     """The parts are in its file and the entry in its log."""
     lineage = trio.nodes[0].restore(prepared, timeout=20)
     for number in range(3):
@@ -214,7 +216,9 @@ def test_a_node_that_is_stopped_before_it_applies_it_does_so_when_it_is_back(tri
     restored(trio, lineage)
 
 
-def test_what_does_not_fit_is_refused_by_the_cluster_and_nothing_changes(trio: Cluster, tmp_path: Path) -> None:
+def test_what_does_not_fit_is_refused_by_the_cluster_and_nothing_changes(
+    trio: InProcessNodes, tmp_path: Path
+) -> None:
     """The author is told why."""
     (tmp_path / "bad").write_bytes(b"no database" * 1000)
     with pytest.raises(OperationalError, match=r"nothing was restored.*not a SQLite database"):

@@ -17,7 +17,7 @@ from django_raftsqlite.sqlite.determinism import stemmer
 from django_raftsqlite.sqlite.determinism.capabilities import c_functions_of_statement
 from django_raftsqlite.sqlite.replay.execution import result_of
 from tests.support.machines import Machines
-from tests.support.nodes import DEADLINE, Cluster, cluster, eventually, read, write
+from tests.support.nodes import DEADLINE, InProcessNodes, cluster, eventually, read, write
 from tests.support.search_comparison import local_connection
 
 STEMMING = "UPDATE t SET a = pg1_to_tsvector('english', 'flying foxes')"
@@ -26,13 +26,13 @@ STEMMING = "UPDATE t SET a = pg1_to_tsvector('english', 'flying foxes')"
 @pytest.fixture
 def machines(tmp_path, caplog, monkeypatch):
     made = Machines(tmp_path, caplog, monkeypatch)
-    made.cluster = Cluster(tmp_path, 3, durable=False, registrars=(register,))
+    made.cluster = InProcessNodes(tmp_path, 3, durable=False, registrars=(register,))
     with closing(made.cluster):
         made.start()
         yield made
 
 
-def execute(nodes: Cluster, number: int, sql: str) -> None:
+def execute(nodes: InProcessNodes, number: int, sql: str) -> None:
     with closing(dbapi.connect(nodes.configs[number], node=nodes.nodes[number])) as connection:
         connection.execute(sql)
 

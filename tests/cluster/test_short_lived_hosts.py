@@ -10,7 +10,7 @@ import pytest
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.raft.member.leadership_transfer import CLOSE, HOLD_BACK_TIMEOUTS, RETRY_TIMEOUTS, Reluctance
 from django_raftsqlite.raft.members import ChangeRefused
-from tests.support.nodes import Cluster, eventually, read, write
+from tests.support.nodes import InProcessNodes, eventually, read, write
 from tests.support.simulation import Simulation
 
 SEEDS = range(8)
@@ -187,7 +187,7 @@ def test_a_leader_stops_for_a_successor_only_briefly_and_only_when_that_one_is_c
 
 def test_a_node_of_a_command_gives_leadership_to_a_node_of_a_server(tmp_path: Path) -> None:
     """Real nodes: two commands keep a cluster at work; a server comes back, leads, and has all that was written."""
-    cluster = Cluster(tmp_path, 3, election_timeout=0.2)
+    cluster = InProcessNodes(tmp_path, 3, election_timeout=0.2)
     for number, config in enumerate(cluster.configs[:2]):
         cluster.nodes[number].close()
         cluster.nodes[number] = ProcessNode(replace(config, reluctant=True))

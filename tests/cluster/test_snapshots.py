@@ -17,7 +17,7 @@ from django_raftsqlite.node.log.snapshot_source import SnapshotSource
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.sqlite.file.copying import NoSpace
 from django_raftsqlite.sqlite.replay import machine, replacing
-from tests.support.nodes import Cluster, cluster, eventually, read, write
+from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 
 SMALL: dict[str, Any] = {"log_entries": 50, "durable": False}
 
@@ -131,7 +131,7 @@ def test_a_node_that_was_away_for_long_goes_on_from_a_copy(tmp_path: Path) -> No
         nodes.settle()
 
 
-def away_and_behind(nodes: Cluster, size: int = 10_000, away: int | None = None) -> int:
+def away_and_behind(nodes: InProcessNodes, size: int = 10_000, away: int | None = None) -> int:
     """Close a node until the others no longer hold what it lacks; its number. A follower, unless one is named."""
     write(nodes.nodes[0], "CREATE TABLE t(id INTEGER PRIMARY KEY, a)")
     away = nodes.follower() if away is None else away

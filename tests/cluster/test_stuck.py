@@ -20,7 +20,7 @@ from django_raftsqlite.sqlite.entry import decode_entry
 from django_raftsqlite.sqlite.errors import NodeFault
 from django_raftsqlite.sqlite.replay.machine import StateMachine
 from tests.support.clocks import set_time
-from tests.support.nodes import DEADLINE, Cluster, cluster, eventually, read, write
+from tests.support.nodes import DEADLINE, InProcessNodes, cluster, eventually, read, write
 
 COUNT = "SELECT count(*) FROM t"
 
@@ -28,7 +28,7 @@ COUNT = "SELECT count(*) FROM t"
 class Trouble:
     """Members whose machine applies no entry that inserts into ``t`` as long as they are named here."""
 
-    def __init__(self, nodes: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    def __init__(self, nodes: InProcessNodes, monkeypatch: pytest.MonkeyPatch) -> None:
         self.nodes = nodes
         self.of: set[int] = set()
         apply = StateMachine.apply
@@ -48,7 +48,7 @@ class Trouble:
 
 
 @pytest.fixture
-def nodes(tmp_path: Path) -> Iterator[Cluster]:
+def nodes(tmp_path: Path) -> Iterator[InProcessNodes]:
     with cluster(tmp_path, 3) as three:
         write(three.nodes[0], "CREATE TABLE t (x)")
         write(three.nodes[0], "CREATE TABLE other (x)")
@@ -57,7 +57,7 @@ def nodes(tmp_path: Path) -> Iterator[Cluster]:
 
 
 @pytest.fixture
-def trouble(nodes: Cluster, monkeypatch: pytest.MonkeyPatch) -> Trouble:
+def trouble(nodes: InProcessNodes, monkeypatch: pytest.MonkeyPatch) -> Trouble:
     return Trouble(nodes, monkeypatch)
 
 
@@ -70,7 +70,7 @@ def refused(node: ProcessNode, match: str = "INSERT INTO t VALUES") -> None:
     assert time.monotonic() - began < 60
 
 
-def test_the_others_notice_nothing_of_a_member_that_is_stuck(nodes: Cluster, trouble: Trouble) -> None:
+def test_the_others_notice_nothing_of_a_member_that_is_stuck(nodes: InProcessNodes, trouble: Trouble) -> None:
     """It keeps its vote, serves its local reads, refuses writes at once, and goes on when the trouble is over."""
     victim = nodes.follower()
     sound = [number for number in range(3) if number != victim]
@@ -139,7 +139,7 @@ def test_a_node_accepts_writes_again_before_it_reports_that_it_has_recovered(nod
 
 
 @pytest.mark.quick
-def test_a_stuck_member_keeps_the_quorum_while_another_is_down(nodes: Cluster, trouble: Trouble) -> None:
+def test_a_stuck_member_keeps_the_quorum_while_another_is_down(nodes: InProcessNodes, trouble: Trouble) -> None:
     victim = nodes.follower()
     away, sound = [number for number in range(3) if number != victim]
     trouble.of = {victim}
@@ -152,7 +152,7 @@ def test_a_stuck_member_keeps_the_quorum_while_another_is_down(nodes: Cluster, t
     nodes.settle()
 
 
-def test_a_leader_that_is_stuck_gives_way(nodes: Cluster, trouble: Trouble) -> None:
+def test_a_leader_that_is_stuck_gives_way(nodes: InProcessNodes, trouble: Trouble) -> None:
     """And its own write, which is in the log, has its outcome when it goes on."""
     victim = nodes.leader()
     trouble.of = {victim}
@@ -177,7 +177,9 @@ def test_a_leader_that_is_stuck_gives_way(nodes: Cluster, trouble: Trouble) -> N
     assert read(nodes.nodes[victim], COUNT) == [(1,)]
 
 
-def test_with_all_members_stuck_a_leader_stays_and_all_go_on_by_themselves(nodes: Cluster, trouble: Trouble) -> None:
+def test_with_all_members_stuck_a_leader_stays_and_all_go_on_by_themselves(
+    nodes: InProcessNodes, trouble: Trouble
+) -> None:
     trouble.of = {0, 1, 2}
     with pytest.raises(CommitOutcomeUnknown, match="INSERT INTO t VALUES"):
         write(nodes.nodes[0], "INSERT INTO t VALUES (1)", timeout=1)
@@ -197,7 +199,9 @@ def test_with_all_members_stuck_a_leader_stays_and_all_go_on_by_themselves(nodes
     assert [read(node, COUNT) for node in nodes.nodes] == [[(1,)]] * 3
 
 
-def test_a_transaction_at_work_on_a_member_that_gets_stuck_is_told_so(nodes: Cluster, trouble: Trouble) -> None:
+def test_a_transaction_at_work_on_a_member_that_gets_stuck_is_told_so(
+    nodes: InProcessNodes, trouble: Trouble
+) -> None:
     victim = nodes.follower()
     session = nodes.nodes[victim].begin({}, reason="a transaction", timeout=10)
     session.rollback()
@@ -209,7 +213,7 @@ def test_a_transaction_at_work_on_a_member_that_gets_stuck_is_told_so(nodes: Clu
     assert caught.value.reason == "stuck"
 
 
-def test_a_member_that_is_stuck_can_be_restarted(nodes: Cluster, trouble: Trouble) -> None:
+def test_a_member_that_is_stuck_can_be_restarted(nodes: InProcessNodes, trouble: Trouble) -> None:
     """It comes back to the same entry, and still votes."""
     victim = nodes.follower()
     trouble.of = {victim}
@@ -271,7 +275,7 @@ def test_a_member_that_is_stuck_and_was_away_takes_a_copy_that_holds_the_entry(
 
 
 def test_a_member_that_is_stuck_for_long_asks_for_a_copy(
-    nodes: Cluster, trouble: Trouble, monkeypatch: pytest.MonkeyPatch
+    nodes: InProcessNodes, trouble: Trouble, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its machine may never be able to do what the others' can."""
     monkeypatch.setattr(report, "COPY_AFTER_SECONDS", 1.0)
@@ -308,7 +312,7 @@ def test_pauses_grow_and_end_at_once_when_they_are_told_to() -> None:
 
 
 def test_a_member_is_stuck_at_the_entry_that_failed_in_the_middle_of_a_batch(
-    nodes: Cluster, trouble: Trouble
+    nodes: InProcessNodes, trouble: Trouble
 ) -> None:
     victim, leader = nodes.follower(), nodes.nodes[nodes.leader()]
     applier = nodes.host(victim)._applier

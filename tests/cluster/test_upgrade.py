@@ -22,16 +22,16 @@ from django_raftsqlite.exceptions import (
 )
 from django_raftsqlite.management.text import outcome_of
 from django_raftsqlite.node import host
-from tests.support.nodes import Cluster, eventually, read, write
+from tests.support.nodes import InProcessNodes, eventually, read, write
 
 OLD, NEW = (1, 1), (1, 3)
 DEADLINE = 60.0
 
 
 @pytest.fixture
-def trio(tmp_path: Path) -> Iterator[Cluster]:
+def trio(tmp_path: Path) -> Iterator[InProcessNodes]:
     """Three nodes of the first protocol version."""
-    made = Cluster(tmp_path, 3, protocols=OLD, durable=False)
+    made = InProcessNodes(tmp_path, 3, protocols=OLD, durable=False)
     try:
         made.start()
         made.leader()
@@ -43,32 +43,32 @@ def trio(tmp_path: Path) -> Iterator[Cluster]:
         made.close()
 
 
-def become(made: Cluster, number: int, protocols: tuple[int, int]) -> None:
+def become(made: InProcessNodes, number: int, protocols: tuple[int, int]) -> None:
     """Stop a node, and start it with another version of the program."""
     made.nodes[number].close()
     made.configs[number] = replace(made.configs[number], protocols=protocols)
     made.restart(number)
 
 
-def protocol(made: Cluster, number: int) -> dict[str, Any]:
+def protocol(made: InProcessNodes, number: int) -> dict[str, Any]:
     told: dict[str, Any] = made.nodes[number].status()["protocol"]
     return told
 
 
-def distances(made: Cluster, number: int) -> list[float]:
+def distances(made: InProcessNodes, number: int) -> list[float]:
     """The round trips that a node knows."""
     members = made.nodes[number].status()["members"]
     return [member["round_trip"] for member in members if member["round_trip"] is not None]
 
 
-def uses(made: Cluster, version: int) -> bool:
+def uses(made: InProcessNodes, version: int) -> bool:
     return all(protocol(made, number)["used"] == version for number in range(3))
 
 
 class Writer:
     """Writes numbers through whichever node there is at its place, in autocommit and in transactions."""
 
-    def __init__(self, made: Cluster, number: int) -> None:
+    def __init__(self, made: InProcessNodes, number: int) -> None:
         self._made = made
         self._number = number
         self._stop = threading.Event()
@@ -110,7 +110,7 @@ class Writer:
             raise self.error
 
 
-def check_written(made: Cluster, writers: list[Writer]) -> None:
+def check_written(made: InProcessNodes, writers: list[Writer]) -> None:
     """Nothing that was acknowledged is lost, nothing is there twice or was refused."""
     for number, writer in enumerate(writers):
         rows = [each for (each,) in read(made.nodes[0], "SELECT number FROM t WHERE author = ?", number)]
@@ -119,7 +119,7 @@ def check_written(made: Cluster, writers: list[Writer]) -> None:
     print({number: len(writer.acknowledged) for number, writer in enumerate(writers)}, "writes acknowledged")
 
 
-def test_a_cluster_is_upgraded_one_node_at_a_time_under_writes(trio: Cluster) -> None:
+def test_a_cluster_is_upgraded_one_node_at_a_time_under_writes(trio: InProcessNodes) -> None:
     """Nothing is lost or doubled; what is new is refused, with a reason, until the last node is upgraded."""
     writers = [Writer(trio, number) for number in range(3)]
     try:
@@ -161,7 +161,7 @@ def test_a_cluster_is_upgraded_one_node_at_a_time_under_writes(trio: Cluster) ->
     check_written(trio, writers)
 
 
-def test_a_node_that_was_downgraded_too_late_does_not_start_and_says_why(trio: Cluster) -> None:
+def test_a_node_that_was_downgraded_too_late_does_not_start_and_says_why(trio: InProcessNodes) -> None:
     for number in range(3):
         become(trio, number, NEW)
     eventually(lambda: uses(trio, NEW[1]), "the group uses the new protocol", DEADLINE)
@@ -175,7 +175,7 @@ def test_a_node_that_was_downgraded_too_late_does_not_start_and_says_why(trio: C
 
 
 def test_an_old_node_with_an_empty_disk_is_kept_out_of_a_cluster_that_went_on(
-    trio: Cluster, caplog: pytest.LogCaptureFixture, tmp_path: Path
+    trio: InProcessNodes, caplog: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:
     """Both sides say which one to upgrade; the cluster goes on without it."""
     for number in range(3):
@@ -203,7 +203,7 @@ def test_an_old_node_with_an_empty_disk_is_kept_out_of_a_cluster_that_went_on(
 
 
 def test_under_an_old_protocol_another_sqlite_takes_over_with_the_majority(
-    trio: Cluster, monkeypatch: pytest.MonkeyPatch
+    trio: InProcessNodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nodes with another SQLite than the others wait until they are more than half, and take over then."""
     release = "3.1"

@@ -39,7 +39,7 @@ def main(folder: str) -> int:
     django.setup()
     from django.db import connections
 
-    from .sites import PHASES, Site
+    from .sites import PHASES, InterruptedDatabase
 
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seeds", type=int, default=100)
@@ -48,16 +48,16 @@ def main(folder: str) -> int:
     parser.add_argument("--within", default="", help="only points in files whose path has this text")
     parser.add_argument("--gevent", action="store_true", help="raise gevent's Timeout in a wait instead")
     options, outcomes, stack = parser.parse_args(), Counter[str](), ExitStack()
-    sites: dict[tuple[str, bool], Site] = {}
+    sites: dict[tuple[str, bool], InterruptedDatabase] = {}
 
-    def new_site(setup: str, hosts: bool) -> Site:
+    def new_site(setup: str, hosts: bool) -> InterruptedDatabase:
         alias = f"site{len(connections.settings)}"
         connections.settings[alias] = connections.settings["default"] | {
             "ENGINE": "django_raftsqlite",
             "NAME": f"{folder}/{alias}.sqlite3",
             "OPTIONS": {**RECOMMENDED[setup], "host": hosts, "timeout": scaled(3)},
         }
-        return Site(alias, stack)
+        return InterruptedDatabase(alias, stack)
 
     @cache
     def rehearsal(kind: tuple[str, bool], phase: str) -> list:

@@ -47,7 +47,7 @@ def until(what: str, probe: Callable[[], object]) -> None:
         time.sleep(0.002)
 
 
-class Site:
+class InterruptedDatabase:
     """One database. The job runs on the main thread, and the visitors in the host unless gevent runs."""
 
     def __init__(self, alias: str, stack: ExitStack) -> None:

@@ -12,7 +12,7 @@ from pathlib import Path
 from tests.support import setups
 
 from .crowds import compare_crowd
-from .databases import Cluster, Postgresql
+from .databases import Postgresql, ThreeNodes
 from .differences import Unexplained, compare
 from .schedules import run_busy_schedule, run_schedule
 
@@ -33,7 +33,7 @@ def main() -> int:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="oracle-")))
         postgresql = Postgresql(stack, compatibility=options.compatibility, crowd=options.crowd)
         chosen = setups.POSTGRESQL if options.compatibility else {"isolation_level": "read committed"}
-        tested = postgresql if options.twice else Cluster(stack, folder, crowd=options.crowd, **chosen)
+        tested = postgresql if options.twice else ThreeNodes(stack, folder, crowd=options.crowd, **chosen)
         tested.busy = postgresql.busy = options.busy
         for seed in options.seed or range(options.start, options.start + options.seeds):
             trace = (run_busy_schedule if options.busy and not options.twice else run_schedule)(tested, seed)

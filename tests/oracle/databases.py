@@ -85,7 +85,7 @@ class Database(ABC):
         """Return whether none of the clients can go on until another client does."""
 
 
-class Cluster(Database):
+class ThreeNodes(Database):
     """Three nodes. A and B are threads of one host process, C and D host the others, and E is attached to D."""
 
     def __init__(self, stack: ExitStack, folder: Path, *, crowd: bool = False, **options: Any) -> None:

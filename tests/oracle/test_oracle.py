@@ -12,7 +12,7 @@ from tests.support import setups
 from tests.support.marks import soak
 from tests.support.seeds import choose_seed
 
-from .databases import Cluster, Postgresql
+from .databases import Postgresql, ThreeNodes
 from .differences import Unexplained, compare
 from .imitations import Imitation
 from .schedules import run_busy_schedule, run_schedule
@@ -25,7 +25,7 @@ def test_read_committed_gives_the_answers_waits_and_rows_of_postgresql(
     first, waits = choose_seed(), 0
     with ExitStack() as stack:
         postgresql = Postgresql(stack, compatibility="compatibility" in options)
-        cluster = Cluster(stack, tmp_path, **options)
+        cluster = ThreeNodes(stack, tmp_path, **options)
         for seed in range(first, first + 12):
             trace = run_schedule(cluster, seed)
             compare(trace, postgresql, seed)
@@ -51,10 +51,10 @@ FOUND_BY = {
 
 
 @pytest.fixture
-def busy(tmp_path: Path) -> Iterator[tuple[Cluster, Postgresql]]:
+def busy(tmp_path: Path) -> Iterator[tuple[ThreeNodes, Postgresql]]:
     with ExitStack() as stack:
         postgresql = Postgresql(stack)
-        cluster = Cluster(stack, tmp_path, isolation_level="read committed")
+        cluster = ThreeNodes(stack, tmp_path, isolation_level="read committed")
         cluster.busy = postgresql.busy = True
         yield cluster, postgresql
 
@@ -87,6 +87,6 @@ def test_the_comparison_rejects_serializable_transactions(tmp_path: Path) -> Non
     """The seed begins with two UPDATEs of one row. A locking read would not do, since it waits in both modes."""
     with ExitStack() as stack:
         postgresql = Postgresql(stack)
-        cluster = Cluster(stack, tmp_path, transaction_mode="CONCURRENT", reads="leader")
+        cluster = ThreeNodes(stack, tmp_path, transaction_mode="CONCURRENT", reads="leader")
         with pytest.raises(Unexplained, match=r"PostgreSQL: .* WAITS"):
             compare(run_schedule(cluster, 22), postgresql, 22)

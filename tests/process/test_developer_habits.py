@@ -14,7 +14,7 @@ import pytest
 from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.node.process import ProcessNode
 from tests.support.forks import fork
-from tests.support.nodes import Cluster, eventually, write
+from tests.support.nodes import InProcessNodes, eventually, write
 
 MANAGE = """
 import os, sys
@@ -82,7 +82,7 @@ def test_commands_work_if_their_output_is_ascii(site: Path) -> None:
 
 
 def test_errors_name_the_shell_that_is_suspended_or_has_a_deleted_file_open(tmp_path: Path) -> None:
-    (config,) = Cluster(tmp_path, 1, timeout=1.0).configs
+    (config,) = InProcessNodes(tmp_path, 1, timeout=1.0).configs
     if not (pid := fork()):
         try:
             write(shell := ProcessNode(config), "CREATE TABLE t(x)")

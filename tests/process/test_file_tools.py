@@ -25,7 +25,7 @@ from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.sqlite.file import checksums, wal
 from tests.support.forks import fork, in_child
-from tests.support.nodes import Cluster, eventually, read, write
+from tests.support.nodes import InProcessNodes, eventually, read, write
 from tests.support.seeds import choose_seed
 
 SEEDS = int(os.environ.get("RAFTSQLITE_TOOL_SEEDS", "4"))
@@ -153,7 +153,7 @@ def test_tools_that_change_no_row_stop_no_node_and_lose_no_write(
     rng = random.Random(choose_seed())
     monkeypatch.setattr(wal, "CHECKPOINT_PAGES", rng.choice([40, 4000]))
     monkeypatch.setattr(checksums, "SAMPLE_BYTES", rng.choice([2**16, 2**24]))
-    cluster = Cluster(tmp_path, count)
+    cluster = InProcessNodes(tmp_path, count)
     with closing(cluster):
         cluster.start()
         write(cluster.nodes[0], "CREATE TABLE t(x, filler)", timeout=60)

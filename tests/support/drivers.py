@@ -116,7 +116,7 @@ class Member(Listener):
         return box[0]
 
 
-class Cluster:
+class InProcessDrivers:
     """The members of one cluster. As a context manager, the cluster stops all members on exit."""
 
     def __init__(self, folder: Path, count: int = 3, **settings: Any) -> None:
@@ -129,14 +129,14 @@ class Cluster:
             for number, address in enumerate(addresses)
         ]
 
-    def __enter__(self) -> Cluster:
+    def __enter__(self) -> InProcessDrivers:
         return self
 
     def __exit__(self, *_: object) -> None:
         for member in self.members:
             member.stop(hand_over=False)
 
-    def start(self) -> Cluster:
+    def start(self) -> InProcessDrivers:
         for member in self.members:
             member.start()
         return self

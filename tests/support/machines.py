@@ -9,7 +9,7 @@ import pytest
 
 from django_raftsqlite.node import host
 
-from .nodes import Cluster, eventually, read, write
+from .nodes import InProcessNodes, eventually, read, write
 
 DEADLINE = 60.0
 
@@ -19,7 +19,7 @@ class Machines:
 
     def __init__(self, folder: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
         self.other: dict[str, str] = {}
-        self.cluster = Cluster(folder, 3, durable=False)
+        self.cluster = InProcessNodes(folder, 3, durable=False)
         self._caplog = caplog
         told = host.handshake_facts
         monkeypatch.setattr(host, "handshake_facts", lambda registrars: {**told(registrars), **self.other})

@@ -37,7 +37,7 @@ def statement(sql: str, *parameters: Any) -> Statement:
     return Statement(sql, parameters, time.time_ns() // 1_000_000, time.time_ns() & (2**63 - 1))
 
 
-class Cluster:
+class InProcessNodes:
     """A cluster of ``count`` nodes with files in ``folder``. The nodes keep the same addresses across restarts."""
 
     def __init__(self, folder: Path, count: int, **settings: Any) -> None:
@@ -118,9 +118,9 @@ class Cluster:
 
 
 @contextlib.contextmanager
-def cluster(folder: Path, count: int, **settings: Any) -> Iterator[Cluster]:
+def cluster(folder: Path, count: int, **settings: Any) -> Iterator[InProcessNodes]:
     """Yield a started cluster, and close the cluster at the end of the block."""
-    made = Cluster(folder, count, **settings)
+    made = InProcessNodes(folder, count, **settings)
     try:
         made.start()
         yield made
@@ -141,3 +141,7 @@ def read(node: ProcessNode, sql: str, *parameters: Any) -> list[tuple[Any, ...]]
         return list(reader.execute(sql, parameters))
     finally:
         node.readers.release(reader)
+
+
+Cluster = InProcessNodes
+"""The former name. New tests use the other: a `Cluster` has real processes (tests/process/cluster.py)."""

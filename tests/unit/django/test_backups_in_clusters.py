@@ -18,7 +18,7 @@ from django_raftsqlite.node.log.archive_keys import NOTE
 from django_raftsqlite.node.registry import close_node
 from django_raftsqlite.verdict import findings_of
 from tests.support.backups import command
-from tests.support.nodes import Cluster, cluster, eventually, read, write
+from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 from tests.support.ports import free_ports
 
 pytestmark = pytest.mark.slow
@@ -60,7 +60,7 @@ def test_every_member_names_the_machine_that_does_not_share_the_storage(tmp_path
         texts = [" ".join(each.text for each in findings_of(node.status(), time.time())) for node in trio.nodes]
         return [[peer for peer in trio.peers if f"{peer} cannot find the files" in text] for text in texts]
 
-    with closing(Cluster(tmp_path, 3, durable=False)) as trio:
+    with closing(InProcessNodes(tmp_path, 3, durable=False)) as trio:
         for number, config in enumerate(trio.configs):
             trio.configs[number] = replace(config, archive=ArchiveConfig(partial(Mount, number), 0.05, 10**6))
             trio.restart(number)
@@ -75,7 +75,7 @@ def test_every_member_names_the_machine_that_does_not_share_the_storage(tmp_path
 
 def test_a_member_that_never_had_the_key_learns_that_its_site_has_encrypted(tmp_path):
     place = Folder(tmp_path / "new storage")
-    with closing(Cluster(tmp_path, 3, durable=False)) as trio:
+    with closing(InProcessNodes(tmp_path, 3, durable=False)) as trio:
         for number, config in enumerate(trio.configs):
             trio.configs[number] = replace(config, archive=ArchiveConfig(lambda: place, 0.05, 10**6))
             trio.restart(number)

@@ -75,7 +75,7 @@ urlpatterns = [
 ]
 
 
-class Site:
+class InProcessMachines:
     """One site on three machines: their nodes are a group, and a load balancer sends requests to one of them."""
 
     def __init__(self, folder: Path, timeout: float) -> None:
@@ -112,8 +112,8 @@ class Site:
 
 
 @contextmanager
-def running(folder: Path, timeout: float = 30.0) -> Iterator[Site]:
-    site = Site(folder, timeout)
+def running(folder: Path, timeout: float = 30.0) -> Iterator[InProcessMachines]:
+    site = InProcessMachines(folder, timeout)
     try:
         eventually(lambda: all(node.status()["ready"] for node in site.nodes), "the cluster is founded")
         with override_settings(CACHES={"default": CACHE}):
@@ -124,7 +124,7 @@ def running(folder: Path, timeout: float = 30.0) -> Iterator[Site]:
 
 
 @pytest.fixture(scope="module")
-def site(_test_database: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+def site(_test_database: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[InProcessMachines]:
     with running(tmp_path_factory.mktemp("site")) as site:
         yield site
 
@@ -138,7 +138,7 @@ def _pages(database: Any) -> Iterator[None]:
         yield
 
 
-def test_who_logs_in_on_one_machine_is_known_on_the_next(site: Site) -> None:
+def test_who_logs_in_on_one_machine_is_known_on_the_next(site: InProcessMachines) -> None:
     client = Client()
     for number in range(LOGINS):
         client.cookies.clear()  # a new session, which no node can have from before
@@ -152,7 +152,9 @@ def test_who_logs_in_on_one_machine_is_known_on_the_next(site: Site) -> None:
             assert client.get("/who/").content == b"AnonymousUser", number
 
 
-def test_a_node_that_lags_answers_503_and_logs_nobody_out(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_that_lags_answers_503_and_logs_nobody_out(
+    site: InProcessMachines, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Django takes a session that cannot be read for one that has ended, and deletes its cookie."""
     client = Client()
     client.get("/enter/")
@@ -169,14 +171,14 @@ def test_a_node_that_lags_answers_503_and_logs_nobody_out(site: Site, monkeypatc
     assert client.get("/who/").content == b"anna"
 
 
-def test_a_page_that_waits_for_its_writes_gets_no_cookie(site: Site) -> None:
+def test_a_page_that_waits_for_its_writes_gets_no_cookie(site: InProcessMachines) -> None:
     response = Client().get("/page/")
     assert response.content == b"4 1"
     assert not response.cookies
     assert not response.has_header("Vary")
 
 
-def test_a_session_that_is_deleted_while_it_is_saved_stays_deleted(site: Site) -> None:
+def test_a_session_that_is_deleted_while_it_is_saved_stays_deleted(site: InProcessMachines) -> None:
     session = SessionStore()
     session.create()
     get = cache.get
@@ -191,7 +193,7 @@ def test_a_session_that_is_deleted_while_it_is_saved_stays_deleted(site: Site) -
     assert cache.get(session.cache_key) is None
 
 
-def test_cached_db_still_fills_the_cache_with_set(site: Site) -> None:
+def test_cached_db_still_fills_the_cache_with_set(site: InProcessMachines) -> None:
     with override_settings(SESSION_ENGINE=cached_db.__name__, CACHES={"default": CACHE}):
         session = cached_db.SessionStore()
         session["user"] = "anna"
@@ -199,7 +201,7 @@ def test_cached_db_still_fills_the_cache_with_set(site: Site) -> None:
         assert cache.get(session.cache_key) == {"user": "anna"}
 
 
-def test_who_is_only_counted_gets_no_cookie(site: Site) -> None:
+def test_who_is_only_counted_gets_no_cookie(site: InProcessMachines) -> None:
     """Else no page with a counter could be kept by a proxy."""
     response = Client().get("/count/")
     assert response.content == b"1"

@@ -36,7 +36,7 @@ def config_in(folder: Path) -> NodeConfig:
 
 
 @dataclass
-class Site:
+class StoppedNode:
     """A stopped node with two backups, an archive, and the rows that it had at some log indexes."""
 
     folder: Path
@@ -58,8 +58,8 @@ class Site:
 
 
 @pytest.fixture(scope="module")
-def original(tmp_path_factory: pytest.TempPathFactory) -> Site:
-    site = Site(tmp_path_factory.mktemp("site"), {})
+def original(tmp_path_factory: pytest.TempPathFactory) -> StoppedNode:
+    site = StoppedNode(tmp_path_factory.mktemp("site"), {})
     site.kept.mkdir(parents=True)
     config = site.config
     node = open_node(config)
@@ -80,10 +80,10 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Site:
 
 
 @pytest.fixture
-def site(original: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
+def site(original: StoppedNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> StoppedNode:
     monkeypatch.setattr(archived_log, "UPLOAD_SECONDS", 0.0)
     monkeypatch.setattr(archived_log, "POLL_SECONDS", 0.05)
-    return Site(shutil.copytree(original.folder, tmp_path / "site"), original.states)
+    return StoppedNode(shutil.copytree(original.folder, tmp_path / "site"), original.states)
 
 
 def laptop(tmp_path: Path) -> NodeConfig:
@@ -103,7 +103,7 @@ def flip(path: Path) -> None:
 
 
 def test_the_file_has_the_content_of_its_index_and_needs_only_a_copy_of_the_storage(
-    site: Site, tmp_path: Path
+    site: StoppedNode, tmp_path: Path
 ) -> None:
     out = tmp_path / "out"
     out.mkdir()
@@ -119,7 +119,9 @@ def test_the_file_has_the_content_of_its_index_and_needs_only_a_copy_of_the_stor
     assert not (tmp_path / "nowhere").exists()
 
 
-def test_a_backup_and_a_typed_moment_go_into_files_and_the_node_stays_as_it_is(site: Site, tmp_path: Path) -> None:
+def test_a_backup_and_a_typed_moment_go_into_files_and_the_node_stays_as_it_is(
+    site: StoppedNode, tmp_path: Path
+) -> None:
     before = site.config.name.read_bytes()
     command(site.config, "restore", str(site.kept), "--into", str(tmp_path / "backup"))
     command(site.config, "restore", "--to", "0 s ago", "--into", str(tmp_path / "now"))
@@ -129,7 +131,7 @@ def test_a_backup_and_a_typed_moment_go_into_files_and_the_node_stays_as_it_is(s
 
 
 def test_a_restore_reads_only_the_segments_between_the_backups_around_its_target(
-    site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    site: StoppedNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """And the newest segment, to say what lies beyond."""
     first, second = (json.loads(Path(f"{path}.json").read_text()) for path in site.backups())
@@ -152,7 +154,7 @@ def test_a_restore_reads_only_the_segments_between_the_backups_around_its_target
         assert read and all(name.last >= lowest and name.first <= highest for name in read)
 
 
-def test_the_listed_time_of_an_older_releases_backup_can_be_restored(site: Site, tmp_path: Path) -> None:
+def test_the_listed_time_of_an_older_releases_backup_can_be_restored(site: StoppedNode, tmp_path: Path) -> None:
     """That time is cut to seconds, so the backup has entries from after it."""
     path = Path(f"{site.backups()[0]}.json")
     manifest = json.loads(path.read_text())
@@ -163,7 +165,7 @@ def test_the_listed_time_of_an_older_releases_backup_can_be_restored(site: Site,
     assert rows_of(tmp_path / "past") == []
 
 
-def test_a_time_in_a_gap_is_refused_and_never_gives_the_next_backup(site: Site, tmp_path: Path) -> None:
+def test_a_time_in_a_gap_is_refused_and_never_gives_the_next_backup(site: StoppedNode, tmp_path: Path) -> None:
     first, second = (json.loads(Path(f"{path}.json").read_text()) for path in site.backups())
     for path in site.segments():
         if parse_name(path.name).last > first["index"] and parse_name(path.name).first <= second["index"]:
@@ -173,7 +175,7 @@ def test_a_time_in_a_gap_is_refused_and_never_gives_the_next_backup(site: Site, 
         command(site.config, "restore", "--to", before.isoformat(), "--into", str(tmp_path / "past"))
 
 
-def test_a_developers_own_database_does_not_hide_the_backups(site: Site, tmp_path: Path) -> None:
+def test_a_developers_own_database_does_not_hide_the_backups(site: StoppedNode, tmp_path: Path) -> None:
     config = replace(config_in(tmp_path), archive=None)
     with closing(sqlite3.connect(config.name)) as own:
         own.execute("CREATE TABLE mine (a)")
@@ -181,7 +183,7 @@ def test_a_developers_own_database_does_not_hide_the_backups(site: Site, tmp_pat
     assert rows_of(tmp_path / "past") == list(site.states.values())[2]
 
 
-def test_no_file_is_overwritten_or_left_behind_and_yes_is_refused(site: Site, tmp_path: Path) -> None:
+def test_no_file_is_overwritten_or_left_behind_and_yes_is_refused(site: StoppedNode, tmp_path: Path) -> None:
     out = tmp_path / "out"
     out.mkdir()
     (out / "mine").write_text("mine")
@@ -199,7 +201,7 @@ def test_no_file_is_overwritten_or_left_behind_and_yes_is_refused(site: Site, tm
     assert {path.name: path.read_text() for path in out.iterdir()} == {"mine": "mine"}
 
 
-def test_a_drill_passes_beside_a_node_and_without_one(site: Site, tmp_path: Path) -> None:
+def test_a_drill_passes_beside_a_node_and_without_one(site: StoppedNode, tmp_path: Path) -> None:
     reached = f"the archive up to log index {max(site.states)} took"
     assert reached in command(site.config, "drill")
     assert reached in command(laptop(tmp_path), "drill", str(site.kept))
@@ -208,7 +210,7 @@ def test_a_drill_passes_beside_a_node_and_without_one(site: Site, tmp_path: Path
     assert list(site.config.folder.glob("backup-*")) == []
 
 
-def test_without_an_archive_a_drill_checks_the_newest_backup(site: Site) -> None:
+def test_without_an_archive_a_drill_checks_the_newest_backup(site: StoppedNode) -> None:
     shutil.rmtree(site.kept / "log")
     config = replace(site.config, archive=None)
     assert f"The drill passed: {site.backups()[-1].name} took" in command(config, "drill", str(site.kept))
@@ -230,7 +232,7 @@ def test_without_an_archive_a_drill_checks_the_newest_backup(site: Site) -> None
         pytest.param(lambda site: site.segments()[-1].unlink(), "has stopped at log index", id="a stopped archive"),
     ],
 )
-def test_a_drill_fails_for_damage(site: Site, damage, message: str) -> None:
+def test_a_drill_fails_for_damage(site: StoppedNode, damage, message: str) -> None:
     damage(site)
     with pytest.raises(CommandError, match=f"the drill failed: .*{message}") as caught:
         command(site.config, "drill")
@@ -239,7 +241,7 @@ def test_a_drill_fails_for_damage(site: Site, damage, message: str) -> None:
     assert last_drill(site.config.name, passed=False) is not None
 
 
-def record_digests(site: Site, change) -> None:
+def record_digests(site: StoppedNode, change) -> None:
     """Write the segments again, with ``change(index, digest)`` in the place of each digest."""
     for path in site.segments():
         name, archive, data = parse_name(path.name), bytes.fromhex(path.parents[1].name), path.read_bytes()
@@ -251,7 +253,7 @@ def record_digests(site: Site, change) -> None:
 
 
 def test_a_replay_with_another_digest_fails_and_says_where_but_a_file_is_still_written(
-    site: Site, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    site: StoppedNode, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The difference begins within a segment. A moment before it is restored without a warning."""
     *_, wrong, last = site.states
@@ -273,7 +275,7 @@ def test_a_replay_with_another_digest_fails_and_says_where_but_a_file_is_still_w
     assert rows_of(tmp_path / "after") == site.states[last]
 
 
-def test_a_replay_that_computes_other_rows_fails_the_drill(site: Site) -> None:
+def test_a_replay_that_computes_other_rows_fails_the_drill(site: StoppedNode) -> None:
     """Here the archive is sound, and only the newest backup exists, so no backup lies on the way."""
     site.backups()[0].with_suffix(".sqlite3.json").unlink()
     site.backups()[0].unlink()
@@ -287,7 +289,7 @@ def test_a_replay_that_computes_other_rows_fails_the_drill(site: Site) -> None:
 
 
 @pytest.mark.parametrize("fault", ["no digests", "a leader that had diverged"])
-def test_missing_digests_and_wrong_ones_that_later_ones_refute_stop_no_restore(site: Site, fault: str) -> None:
+def test_missing_digests_and_wrong_ones_that_later_ones_refute_stop_no_restore(site: StoppedNode, fault: str) -> None:
     *_, wrong, _ = site.states
     if fault == "no digests":
         record_digests(site, lambda index, digest: None)
@@ -296,7 +298,7 @@ def test_missing_digests_and_wrong_ones_that_later_ones_refute_stop_no_restore(s
     assert "The drill passed" in command(site.config, "drill")
 
 
-def test_a_drill_fails_for_an_old_backup(site: Site) -> None:
+def test_a_drill_fails_for_an_old_backup(site: StoppedNode) -> None:
     with pytest.raises(CommandError, match="--max-age allows"):
         command(site.config, "drill", "--max-age", "0s")
 

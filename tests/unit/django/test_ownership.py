@@ -26,7 +26,7 @@ from tests.support.nodes import eventually, read, write
 
 pytestmark = pytest.mark.slow
 
-Site = Callable[..., NodeConfig]
+NewNode = Callable[..., NodeConfig]
 
 
 @pytest.fixture
@@ -38,7 +38,7 @@ def kept(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[Site]:
+def site(tmp_path: Path) -> Iterator[NewNode]:
     """Makes groups of one, each with a row that says whose it is."""
     made: list[NodeConfig] = []
 
@@ -62,7 +62,7 @@ def site(tmp_path: Path) -> Iterator[Site]:
         close_node(config.name)
 
 
-def copy(config: NodeConfig, site: Site, name: str, archive: ArchiveConfig | None = None) -> NodeConfig:
+def copy(config: NodeConfig, site: NewNode, name: str, archive: ArchiveConfig | None = None) -> NodeConfig:
     """The folder of a stopped node, somewhere else."""
     close_node(config.name)
     shutil.copytree(config.name.parent, config.name.parent.parent / name)
@@ -89,7 +89,7 @@ def forget(kept: Path, name: str) -> None:
     path.write_text(json.dumps(told))
 
 
-def test_keep_removes_backups_of_this_database_only(site: Site, kept: Path) -> None:
+def test_keep_removes_backups_of_this_database_only(site: NewNode, kept: Path) -> None:
     """Both are called default, as nearly all are."""
     bakery, museum = site("bakery"), site("museum")
     theirs = back_up(bakery, kept)
@@ -99,7 +99,7 @@ def test_keep_removes_backups_of_this_database_only(site: Site, kept: Path) -> N
     assert first not in names(kept)
 
 
-def test_the_newest_backup_of_this_database_is_restored_and_newer_ones_are_told(site: Site, kept: Path) -> None:
+def test_the_newest_backup_of_this_database_is_restored_and_newer_ones_are_told(site: NewNode, kept: Path) -> None:
     """Another one is to be named."""
     bakery, museum = site("bakery"), site("museum")
     back_up(bakery, kept)
@@ -118,7 +118,7 @@ def decoded(kept: Path, name: str) -> Manifest:
     return found
 
 
-def test_a_database_without_a_backup_there_is_not_replaced_by_another_one(site: Site, kept: Path) -> None:
+def test_a_database_without_a_backup_there_is_not_replaced_by_another_one(site: NewNode, kept: Path) -> None:
     """The command says what there is."""
     theirs = back_up(site("museum"), kept)
     bakery = site("bakery")
@@ -127,7 +127,7 @@ def test_a_database_without_a_backup_there_is_not_replaced_by_another_one(site: 
     assert read(open_node(bakery), "SELECT x FROM t") == [("bakery",)]
 
 
-def test_an_empty_database_gets_what_is_left_of_a_lost_one(site: Site, kept: Path) -> None:
+def test_an_empty_database_gets_what_is_left_of_a_lost_one(site: NewNode, kept: Path) -> None:
     """Unless there are two that it could be."""
     theirs = back_up(site("museum"), kept)
     new = site("new", empty=True)
@@ -138,7 +138,7 @@ def test_an_empty_database_gets_what_is_left_of_a_lost_one(site: Site, kept: Pat
         command(site("other", empty=True), "restore", str(kept))
 
 
-def test_its_backups_stay_its_own_after_restores(site: Site, kept: Path) -> None:
+def test_its_backups_stay_its_own_after_restores(site: NewNode, kept: Path) -> None:
     """Also after that of another database's content."""
     bakery, museum = site("bakery"), site("museum")
     first, theirs = back_up(bakery, kept), back_up(museum, kept)
@@ -154,7 +154,7 @@ def test_its_backups_stay_its_own_after_restores(site: Site, kept: Path) -> None
     assert names(kept) == {theirs, third}
 
 
-def test_backups_that_name_no_database_are_listed_restored_and_not_removed(site: Site, kept: Path) -> None:
+def test_backups_that_name_no_database_are_listed_restored_and_not_removed(site: NewNode, kept: Path) -> None:
     """Unless they are adopted: then they are counted."""
     bakery = site("bakery")
     old = [back_up(bakery, kept) for _ in range(3)]
@@ -201,7 +201,7 @@ def test_the_list_finds_what_a_restore_finds_and_an_empty_variable_names_no_dire
             command(own, verb, "")
 
 
-def test_a_backup_that_the_database_could_not_be_told_of_is_taken_and_stays(site: Site, kept: Path) -> None:
+def test_a_backup_that_the_database_could_not_be_told_of_is_taken_and_stays(site: NewNode, kept: Path) -> None:
     """While a member runs the first release; or while somebody's transaction keeps all others from writing."""
     old = site("old", protocols=(1, 2))
     assert "until it is adopted" in command(old, "backup", str(kept), "--keep", "1")
@@ -218,7 +218,7 @@ def test_a_backup_that_the_database_could_not_be_told_of_is_taken_and_stays(site
     assert owner_of(busy, "default").whose(decoded(kept, name)) is OwnerDescription.OWN
 
 
-def test_a_copy_of_a_database_removes_nothing_that_may_be_the_originals(site: Site, kept: Path) -> None:
+def test_a_copy_of_a_database_removes_nothing_that_may_be_the_originals(site: NewNode, kept: Path) -> None:
     """Nor the other way round. What each took later than the other's oldest one is surely its own."""
     shop = site("shop")
     shared = [back_up(shop, kept) for _ in range(2)]
@@ -239,7 +239,7 @@ def test_a_copy_of_a_database_removes_nothing_that_may_be_the_originals(site: Si
 
 
 def test_a_copy_that_archives_into_the_same_storage_is_left_alone_and_never_restored_from(
-    site: Site, kept: Path
+    site: NewNode, kept: Path
 ) -> None:
     """Moments of the time before are had from the one archive, later ones from both, though there is one backup."""
     archive = ArchiveConfig(lambda: Folder(kept), 0.05, 10**6)
@@ -279,7 +279,7 @@ def test_a_copy_that_archives_into_the_same_storage_is_left_alone_and_never_rest
     assert rows(shop, newest) == ["shop", "shared", "new", "newer"]
 
 
-def test_a_file_of_another_database_brings_no_claims_on_its_backups(site: Site, kept: Path) -> None:
+def test_a_file_of_another_database_brings_no_claims_on_its_backups(site: NewNode, kept: Path) -> None:
     """Copied over the file of a stopped node. That of the database itself does."""
     bakery, museum = site("bakery"), site("museum")
     theirs, own = back_up(museum, kept), back_up(bakery, kept)

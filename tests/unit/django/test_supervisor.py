@@ -54,7 +54,7 @@ def until(condition: Callable[[], Any], what: str) -> Any:
     return pytest.fail(f"not within {DEADLINE:g} s: {what}")
 
 
-class Cluster:
+class SupervisedFakes:
     """Three fake nodes under a supervisor in a thread of its own."""
 
     def __init__(self, folder: Path, **options: Any) -> None:
@@ -113,12 +113,12 @@ class Cluster:
 
 
 @pytest.fixture
-def make(tmp_path: Path, monkeypatch: Any) -> Iterator[Callable[..., Cluster]]:
+def make(tmp_path: Path, monkeypatch: Any) -> Iterator[Callable[..., SupervisedFakes]]:
     monkeypatch.setattr(children, "FIRST_DELAY_SECONDS", 0.05)
-    clusters: list[Cluster] = []
+    clusters: list[SupervisedFakes] = []
 
-    def made(**options: Any) -> Cluster:
-        cluster = Cluster(tmp_path, **options)
+    def made(**options: Any) -> SupervisedFakes:
+        cluster = SupervisedFakes(tmp_path, **options)
         clusters.append(cluster)
         return cluster
 

@@ -30,7 +30,7 @@ A, B, C = "abc"
 class Member:
     """One member: what it applied, and what became of it."""
 
-    def __init__(self, cluster: Cluster, address: str) -> None:
+    def __init__(self, cluster: FakeMembers, address: str) -> None:
         self.cluster = cluster
         self.address = address
         self.digests = Digests()
@@ -58,7 +58,7 @@ class Member:
         return {"state": [self.applied, self.digests.get(self.applied)], "suspect": self.health.suspect}
 
 
-class Cluster:
+class FakeMembers:
     """Members in reach of each other, but for those that are ``away``; A leads unless told otherwise."""
 
     def __init__(self, addresses: str) -> None:
@@ -110,7 +110,7 @@ class Cluster:
 
 
 def test_members_that_agree_are_left_alone() -> None:
-    cluster = Cluster("abc")
+    cluster = FakeMembers("abc")
     for index in range(2, 50):
         cluster.apply(index)
         cluster.run(0.1)
@@ -120,7 +120,7 @@ def test_members_that_agree_are_left_alone() -> None:
 
 @pytest.mark.parametrize("leader", [A, B])
 def test_the_majority_decides_also_about_the_leader(leader: str) -> None:
-    cluster = Cluster("abc")
+    cluster = FakeMembers("abc")
     cluster.leader = leader
     cluster.apply(2)
     cluster.run()
@@ -131,7 +131,7 @@ def test_the_majority_decides_also_about_the_leader(leader: str) -> None:
 
 
 def test_a_member_that_lags_is_compared_at_the_entry_where_it_is() -> None:
-    cluster = Cluster("abc")
+    cluster = FakeMembers("abc")
     cluster.apply(2)
     for index in range(3, 200):
         cluster.members[A].apply(index, b"right %d" % index)
@@ -142,7 +142,7 @@ def test_a_member_that_lags_is_compared_at_the_entry_where_it_is() -> None:
 
 
 def test_a_member_that_is_ahead_of_the_leader_is_compared_when_the_leader_is_there() -> None:
-    cluster = Cluster("abc")
+    cluster = FakeMembers("abc")
     cluster.apply(2)
     cluster.members[B].apply(3, b"right 3")
     cluster.members[C].apply(3, b"wrong")
@@ -154,7 +154,7 @@ def test_a_member_that_is_ahead_of_the_leader_is_compared_when_the_leader_is_the
 
 
 def test_of_two_nobody_is_suspect_and_each_says_once_from_whom_it_differs() -> None:
-    cluster = Cluster("ab")
+    cluster = FakeMembers("ab")
     cluster.apply(2, b=b"wrong")
     cluster.run(10)
     for index in range(3, 10):
@@ -166,7 +166,7 @@ def test_of_two_nobody_is_suspect_and_each_says_once_from_whom_it_differs() -> N
 
 
 def test_what_differs_no_more_is_forgotten() -> None:
-    cluster = Cluster("ab")
+    cluster = FakeMembers("ab")
     cluster.apply(2, b=b"wrong")
     cluster.run()
     cluster.members[B].digests.clear()
@@ -177,7 +177,7 @@ def test_what_differs_no_more_is_forgotten() -> None:
 
 def test_what_was_told_before_it_differed_makes_nobody_forget() -> None:
     """What a member said of itself last may be older than what it is found by."""
-    cluster = Cluster("ab")
+    cluster = FakeMembers("ab")
     cluster.apply(2)
     before = cluster.members[A].progress()
     cluster.apply(3, b=b"wrong")
@@ -188,7 +188,7 @@ def test_what_was_told_before_it_differed_makes_nobody_forget() -> None:
 
 
 def test_while_a_third_is_away_nobody_can_tell_and_when_it_is_back_it_decides() -> None:
-    cluster = Cluster("abc")
+    cluster = FakeMembers("abc")
     cluster.apply(2)
     cluster.away = {C}
     cluster.apply(3, b=b"wrong")
@@ -201,7 +201,7 @@ def test_while_a_third_is_away_nobody_can_tell_and_when_it_is_back_it_decides() 
 
 
 def test_two_of_three_that_differ_in_two_ways_leave_nobody_in_the_right() -> None:
-    cluster = Cluster("abc")
+    cluster = FakeMembers("abc")
     cluster.apply(2, b=b"one", c=b"another")
     cluster.run(5)
     assert cluster.suspects() == set()
@@ -209,7 +209,7 @@ def test_two_of_three_that_differ_in_two_ways_leave_nobody_in_the_right() -> Non
 
 
 def test_an_accusation_of_before_a_resync_is_not_believed() -> None:
-    cluster = Cluster("abc")
+    cluster = FakeMembers("abc")
     cluster.apply(2, b=b"wrong")
     member = cluster.members[B]
     message = {"type": "node.diverged_accuse", "index": 2, "digest": b"right 2", "reason": "it differs"}
@@ -222,7 +222,7 @@ def test_an_accusation_of_before_a_resync_is_not_believed() -> None:
 
 
 def test_only_the_leader_is_believed() -> None:
-    cluster = Cluster("abc")
+    cluster = FakeMembers("abc")
     cluster.apply(2)
     message = {"type": "node.diverged_accuse", "index": 2, "digest": b"other", "reason": "it differs"}
     cluster.members[B].divergence.on_message(C, message)
@@ -238,7 +238,7 @@ def test_whatever_minority_differs_and_whoever_leads_exactly_that_minority_is_su
     seed = choose_seed()
     rng = random.Random(seed)
     print(f"seed {seed}, run {run}")
-    cluster = Cluster(rng.choice(["abc", "abcde"]))
+    cluster = FakeMembers(rng.choice(["abc", "abcde"]))
     everybody = list(cluster.members)
     wrong = set(rng.sample(everybody, rng.randint(0, len(everybody) // 2)))
     since = {address: rng.randrange(2, 60) for address in wrong}

@@ -5,7 +5,7 @@ import pytest
 from django_raftsqlite.dbapi import Connection
 from django_raftsqlite.node import host
 from django_raftsqlite.node.cluster.leader import Leader
-from tests.support.nodes import Cluster, eventually
+from tests.support.nodes import InProcessNodes, eventually
 
 pytestmark = pytest.mark.slow
 
@@ -21,7 +21,7 @@ def test_origins_that_cannot_expire_cost_one_entry_after_each_change(tmp_path, m
     monkeypatch.setattr(host, "EXPIRE_INTERVAL_SECONDS", 0)
     monkeypatch.setattr(host.HostedNode, "_tick_expiry", lambda *arguments: ticks.append(tick(*arguments)))
     monkeypatch.setattr(Leader, "expire_origins", lambda leader: proposals.append(id(leader)))
-    (node,) = Cluster(tmp_path, 1).nodes
+    (node,) = InProcessNodes(tmp_path, 1).nodes
     connection = Connection(node, timeout=30)
     try:
         connection.execute("CREATE TABLE a (b)")

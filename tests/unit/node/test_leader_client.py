@@ -43,7 +43,7 @@ class Port:
     term = payload_term = 0
     lineage = b""
 
-    def __init__(self, cluster: Cluster, address: str) -> None:
+    def __init__(self, cluster: ScriptedCores, address: str) -> None:
         self.cluster = cluster
         self.address = address
         self.view = cluster.view_of(address)
@@ -99,7 +99,7 @@ class Port:
         self.reads.append(done)
 
 
-class Cluster:
+class ScriptedCores:
     """Three cores, a log that is one list, and messages that move when the test says so."""
 
     def __init__(self, lease_timeout: float | None = 1.0, now: float = 100.0) -> None:
@@ -240,7 +240,7 @@ class Cluster:
 
 
 def test_a_followers_request_enters_the_log_through_the_leader() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     cluster.submit("n2", cluster.request("n2", b"from n2"))
     cluster.deliver()
@@ -249,7 +249,7 @@ def test_a_followers_request_enters_the_log_through_the_leader() -> None:
 
 def test_an_entry_tells_its_leaders_clock_only_once_the_cluster_uses_the_protocol_for_it() -> None:
     """A member of the version before takes an entry for damaged that has more than three parts."""
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     for protocol, parts, told in ((1, 3, 0), (2, 4, WALL)):
         cluster.protocol = protocol
@@ -261,7 +261,7 @@ def test_an_entry_tells_its_leaders_clock_only_once_the_cluster_uses_the_protoco
 
 
 def test_a_protocol_enters_the_log_only_if_all_members_speak_it_when_it_is_proposed() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     cluster.submit("n1", cluster.request("n1", b"a"))
     leader = cluster.cores["n1"].leader
@@ -273,7 +273,7 @@ def test_a_protocol_enters_the_log_only_if_all_members_speak_it_when_it_is_propo
 
 
 def test_while_one_batch_is_in_flight_the_next_one_collects() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     for payload in (b"a", b"b", b"c"):
         cluster.submit("n1", cluster.request("n1", payload))
@@ -283,7 +283,7 @@ def test_while_one_batch_is_in_flight_the_next_one_collects() -> None:
 
 
 def test_what_comes_at_once_shares_an_entry() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     cluster.submit("n1", *(cluster.request("n1", payload) for payload in (b"a", b"b")))
     cluster.submit("n2", *(cluster.request("n2", payload) for payload in (b"c", b"d")))
@@ -295,7 +295,7 @@ def test_what_comes_at_once_shares_an_entry() -> None:
 
 
 def test_a_request_is_sent_again_to_the_next_leader_under_the_same_id() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     request = cluster.request("n2", b"x")
     cluster.submit("n2", request)
@@ -307,7 +307,7 @@ def test_a_request_is_sent_again_to_the_next_leader_under_the_same_id() -> None:
 
 
 def test_ticks_are_wanted_while_somebody_waits_at_this_node_or_at_the_leader() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
 
     def waits() -> str:
         return " ".join(address for address in MEMBERS if cluster.cores[address].waits)
@@ -335,7 +335,7 @@ def test_ticks_are_wanted_while_somebody_waits_at_this_node_or_at_the_leader() -
 
 
 def test_a_request_waits_unsent_while_there_is_no_leader() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     request = cluster.request("n2")
     cluster.submit("n2", request)
     assert request.sent == 0
@@ -346,7 +346,7 @@ def test_a_request_waits_unsent_while_there_is_no_leader() -> None:
 
 def test_a_request_whose_author_gave_up_is_never_sent() -> None:
     """So that "surely not executed" can be told apart from "unknown"."""
-    cluster = Cluster()
+    cluster = ScriptedCores()
     request = cluster.request("n2")
     cluster.submit("n2", request)
     assert request.wait(0) is None
@@ -356,7 +356,7 @@ def test_a_request_whose_author_gave_up_is_never_sent() -> None:
 
 
 def test_a_session_to_the_leader_that_broke_sends_the_request_again_when_it_is_back() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     request = cluster.request("n2")
     cluster.submit("n2", request)
@@ -370,7 +370,7 @@ def test_a_session_to_the_leader_that_broke_sends_the_request_again_when_it_is_b
 
 
 def test_a_refusal_is_definite_only_for_a_request_that_was_sent_once() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     once, twice = cluster.request("n2", b"1"), cluster.request("n2", b"2")
     for request in (once, twice):
@@ -387,7 +387,7 @@ def test_a_refusal_is_definite_only_for_a_request_that_was_sent_once() -> None:
 
 
 def test_the_lease_is_granted_from_the_last_index_of_the_log_on() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     cluster.submit("n1", cluster.request("n1", b"before"))
     write_lock = cluster.take("n2", "first")
@@ -396,7 +396,7 @@ def test_the_lease_is_granted_from_the_last_index_of_the_log_on() -> None:
 
 
 def test_a_grant_that_comes_too_late_is_given_back() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     write_lock = cluster.take("n2", "first")
     source, target, message = cluster.wire.popleft()
@@ -407,7 +407,7 @@ def test_a_grant_that_comes_too_late_is_given_back() -> None:
 
 
 def test_a_node_is_told_that_others_wait_and_gives_the_lease_back_when_its_transaction_is_over() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     write_lock = cluster.take("n2", "first")
     cluster.deliver()
@@ -420,7 +420,7 @@ def test_a_node_is_told_that_others_wait_and_gives_the_lease_back_when_its_trans
 
 
 def test_a_lease_that_is_held_for_nothing_is_given_back_at_once() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     cluster.turns["n2"].finish(cluster.take_granted("n2", "first"))
     cluster.deliver()
@@ -433,7 +433,7 @@ def test_a_lease_that_is_held_for_nothing_is_given_back_at_once() -> None:
 
 
 def test_a_nodes_own_autocommit_write_does_not_wait_for_a_lease_that_is_held_for_nothing() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     cluster.turns["n2"].finish(cluster.take_granted("n2", "first"))
     cluster.submit("n2", cluster.request("n2", b"write"))
@@ -443,7 +443,7 @@ def test_a_nodes_own_autocommit_write_does_not_wait_for_a_lease_that_is_held_for
 
 def test_the_holder_says_at_once_who_is_at_work_only_where_somebody_would_not_wait() -> None:
     for nowait in (False, True):
-        cluster = Cluster()
+        cluster = ScriptedCores()
         cluster.elect("n1")
         cluster.take_granted("n2", "first")
         cluster.take("n3", "second", nowait=nowait)
@@ -458,7 +458,7 @@ def test_the_holder_says_at_once_who_is_at_work_only_where_somebody_would_not_wa
         assert ("node.refused" in said) == nowait
 
 
-def send_commit(cluster: Cluster, address: str, write_lock: WriteLockRequest) -> None:
+def send_commit(cluster: ScriptedCores, address: str, write_lock: WriteLockRequest) -> None:
     """The author's thread has sent a COMMIT and released the write lock; the loop has not come to it yet."""
     attempt = cluster.request(address, b"commit", lease=write_lock.claim)
     cluster.calls.append(lambda: cluster.submit(address, attempt))
@@ -467,7 +467,7 @@ def send_commit(cluster: Cluster, address: str, write_lock: WriteLockRequest) ->
 
 def test_a_lease_that_others_want_does_not_leave_before_the_commit_that_was_sent_under_it() -> None:
     """Else another node's transaction would come in between what was locked and its COMMIT."""
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     write_lock = cluster.take_granted("n2", "first")
     cluster.take("n3", "second")
@@ -482,7 +482,7 @@ def test_a_lease_that_others_want_does_not_leave_before_the_commit_that_was_sent
 
 
 def test_a_lease_does_not_make_way_for_an_autocommit_write_before_the_commit_that_was_sent_under_it() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     write_lock = cluster.take_granted("n2", "first")
     write = cluster.request("n2", b"write")
@@ -494,7 +494,7 @@ def test_a_lease_does_not_make_way_for_an_autocommit_write_before_the_commit_tha
 
 
 def test_nowait_gets_a_lease_that_is_held_for_nothing_elsewhere_and_no_other() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     first = cluster.take_granted("n2", "UPDATE the_first")
     refused = cluster.take("n3", "second", nowait=True)
@@ -508,7 +508,7 @@ def test_nowait_gets_a_lease_that_is_held_for_nothing_elsewhere_and_no_other() -
 
 
 def test_who_waits_knows_who_is_at_work() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     cluster.take_granted("n2", "UPDATE the_first")
     second = cluster.take("n3", "second")
@@ -517,7 +517,7 @@ def test_who_waits_knows_who_is_at_work() -> None:
 
 
 def test_a_node_that_does_not_answer_loses_the_lease_while_others_wait() -> None:
-    cluster = Cluster(lease_timeout=1.0)
+    cluster = ScriptedCores(lease_timeout=1.0)
     cluster.elect("n1")
     write_lock = cluster.take_granted("n2", "first")
     cluster.submit("n3", cluster.request("n3", b"waits"))
@@ -531,7 +531,7 @@ def test_a_node_that_does_not_answer_loses_the_lease_while_others_wait() -> None
 
 
 def test_a_leader_that_stood_still_does_not_take_that_for_the_silence_of_the_holder() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     write_lock = cluster.take_granted("n2", "first")
     cluster.submit("n3", cluster.request("n3", b"waits"))
@@ -542,7 +542,7 @@ def test_a_leader_that_stood_still_does_not_take_that_for_the_silence_of_the_hol
 
 
 def test_the_lease_of_a_test_database_stays_with_a_silent_node() -> None:
-    cluster = Cluster(lease_timeout=None)
+    cluster = ScriptedCores(lease_timeout=None)
     cluster.elect("n1")
     write_lock = cluster.take_granted("n2", "first")
     cluster.submit("n3", cluster.request("n3", b"waits"))
@@ -551,7 +551,7 @@ def test_the_lease_of_a_test_database_stays_with_a_silent_node() -> None:
 
 
 def test_a_node_that_answers_keeps_the_lease_for_a_transaction_at_work() -> None:
-    cluster = Cluster(lease_timeout=1.0)
+    cluster = ScriptedCores(lease_timeout=1.0)
     cluster.elect("n1")
     write_lock = cluster.take_granted("n2", "first")
     cluster.submit("n3", cluster.request("n3", b"waits"))
@@ -561,7 +561,7 @@ def test_a_node_that_answers_keeps_the_lease_for_a_transaction_at_work() -> None
 
 
 def test_commits_go_into_the_log_at_once_and_the_writes_behind_when_the_lease_is_back() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     write_lock = cluster.take_granted("n2", "first")
     cluster.submit("n3", cluster.request("n3", b"waits"))
@@ -576,7 +576,7 @@ def test_commits_go_into_the_log_at_once_and_the_writes_behind_when_the_lease_is
 
 def test_a_commit_that_outlived_its_leader_enters_the_log_again_although_the_lease_went_on() -> None:
     """The first leader may have replicated it. Only apply knows, and its author gets apply's answer."""
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     write_lock = cluster.take_granted("n2", "first")
     commit = cluster.request("n2", b"commit", lease=write_lock.claim)
@@ -598,7 +598,7 @@ def test_a_commit_that_outlived_its_leader_enters_the_log_again_although_the_lea
 
 
 def test_a_transaction_that_outlived_its_leader_asks_the_next_one_for_the_lease() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     cluster.take_granted("n2", "first")
     cluster.elect("n3")
@@ -609,7 +609,7 @@ def test_a_transaction_that_outlived_its_leader_asks_the_next_one_for_the_lease(
 
 def test_a_transaction_at_work_keeps_the_lease_when_the_leader_is_another_one() -> None:
     """Whoever speaks first to the new leader, an autocommit write too: it would change what is locked."""
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     at_work = cluster.take_granted("n2", "at work")
     other = cluster.take("n3", "other")
@@ -634,7 +634,7 @@ def test_a_transaction_at_work_keeps_the_lease_when_the_leader_is_another_one() 
 
 
 def test_a_transaction_at_work_keeps_the_lease_when_the_session_to_the_leader_breaks_for_a_moment() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     cluster.take_granted("n2", "at work")
     other = cluster.take("n3", "other")
@@ -651,7 +651,7 @@ def test_a_transaction_at_work_keeps_the_lease_when_the_session_to_the_leader_br
 
 def test_a_leader_that_may_have_been_deposed_grants_nothing() -> None:
     """It stood still, and what it would read next is that another one leads."""
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     cluster.ports["n1"].has_quorum_contact = False
     write_lock = cluster.take("n2", "first")
@@ -664,7 +664,7 @@ def test_a_leader_that_may_have_been_deposed_grants_nothing() -> None:
 
 
 def test_a_leader_that_may_have_been_deposed_repeats_no_grant() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     first, second = cluster.take("n2", "first"), cluster.take("n2", "second")
     cluster.deliver()
@@ -681,7 +681,7 @@ def test_a_leader_that_may_have_been_deposed_repeats_no_grant() -> None:
 
 
 def test_a_leader_does_not_wait_long_for_a_member_that_says_nothing() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1", told=False)
     cluster.wire = deque(sent for sent in cluster.wire if sent[0] != "n2")
     cluster.deliver()
@@ -698,7 +698,7 @@ def test_a_leader_does_not_wait_long_for_a_member_that_says_nothing() -> None:
 
 
 def test_a_leader_does_not_wait_for_a_member_whose_session_has_ended() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1", told=False)
     cluster.wire = deque(sent for sent in cluster.wire if sent[0] != "n2")
     cluster.cut = {frozenset(("n1", "n2"))}
@@ -710,7 +710,7 @@ def test_a_leader_does_not_wait_for_a_member_whose_session_has_ended() -> None:
 
 def test_a_lease_that_a_former_leader_granted_is_none() -> None:
     """Its word was on the way when the present one was asked, which may grant it to another."""
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     write_lock = cluster.take("n2", "first")
     (claim,) = cluster.wire
@@ -727,7 +727,7 @@ def test_a_lease_that_a_former_leader_granted_is_none() -> None:
 
 
 def test_a_leader_that_lost_its_office_forgets_the_queue_and_everybody_sends_again() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     write_lock = cluster.take("n1", "first")
     cluster.submit("n2", cluster.request("n2", b"queued"))
@@ -743,7 +743,7 @@ def test_a_leader_that_lost_its_office_forgets_the_queue_and_everybody_sends_aga
 
 def test_readers_that_wait_share_one_confirmation_and_later_ones_wait_for_the_next() -> None:
     """A read that came after a round began must not be served by it: the leader may have been deposed between."""
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     seen: list[tuple[str, int | None]] = []
     core = cluster.cores["n2"]
@@ -761,12 +761,12 @@ def test_readers_that_wait_share_one_confirmation_and_later_ones_wait_for_the_ne
 
 
 def test_an_answer_to_the_previous_hosts_barrier_confirms_no_read_of_the_next_host() -> None:
-    before = Cluster()
+    before = ScriptedCores()
     before.elect("n1")
     before.cores["n2"].barrier(lambda _index: None)
     before.deliver()
     before.ports["n1"].reads.pop()(4)
-    after = Cluster(now=before.now + 1)
+    after = ScriptedCores(now=before.now + 1)
     after.elect("n1")
     seen: list[int | None] = []
     after.cores["n2"].barrier(seen.append)
@@ -778,7 +778,7 @@ def test_an_answer_to_the_previous_hosts_barrier_confirms_no_read_of_the_next_ho
 
 
 def test_a_barrier_survives_a_leader_that_could_not_confirm() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     seen: list[int | None] = []
     cluster.cores["n2"].barrier(seen.append)
@@ -794,7 +794,7 @@ def test_a_barrier_survives_a_leader_that_could_not_confirm() -> None:
 
 def test_a_read_that_the_leader_confirmed_tells_how_old_the_state_is() -> None:
     """Also a "leader" read: "bounded" ones then need no question of their own."""
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     core = cluster.cores["n2"]
     core.barrier(lambda _index: None)
@@ -808,7 +808,7 @@ def test_a_read_that_the_leader_confirmed_tells_how_old_the_state_is() -> None:
 
 
 def test_a_leader_that_cannot_confirm_itself_says_nothing_about_the_age() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     core = cluster.cores["n2"]
     core.barrier(lambda _index: None)
@@ -819,7 +819,7 @@ def test_a_leader_that_cannot_confirm_itself_says_nothing_about_the_age() -> Non
 
 
 def test_one_question_at_a_time_serves_all_who_want_to_know_the_age() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     core = cluster.cores["n2"]
     for _ in range(10):
@@ -834,7 +834,7 @@ def test_one_question_at_a_time_serves_all_who_want_to_know_the_age() -> None:
 
 
 def test_without_a_leader_one_question_waits_for_the_next_one() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     core = cluster.cores["n2"]
     for _ in range(10):
         core.refresh()
@@ -846,7 +846,7 @@ def test_without_a_leader_one_question_waits_for_the_next_one() -> None:
 
 
 def test_a_failed_node_refuses_what_was_surely_not_sent() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     unsent = cluster.request("n2")
     cluster.submit("n2", unsent)
     cluster.health["n2"].fail("disk full")
@@ -857,7 +857,7 @@ def test_a_failed_node_refuses_what_was_surely_not_sent() -> None:
         assert isinstance(refused, RequestRefused) and refused.reason == "failed" and "disk full" in str(refused)
 
 
-def refuse(cluster: Cluster, address: str, subject: bytes) -> None:
+def refuse(cluster: ScriptedCores, address: str, subject: bytes) -> None:
     """The leader's refusal arrives at ``address``."""
     message = {"type": "node.refused", "subject": subject, "reason": "locked", "text": "locked"}
     cluster.receive(address, cluster.leader or "", message)
@@ -865,7 +865,7 @@ def refuse(cluster: Cluster, address: str, subject: bytes) -> None:
 
 def test_a_request_that_an_earlier_host_sent_is_never_refused_for_sure() -> None:
     """The dead host's copy may be in the log, whatever this leader says."""
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     request = cluster.request("n2", sent=True)
     cluster.submit("n2", request)
@@ -874,7 +874,7 @@ def test_a_request_that_an_earlier_host_sent_is_never_refused_for_sure() -> None
 
 
 def test_a_request_is_told_to_the_leader_as_sent_before_when_an_earlier_host_may_have_sent_it() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     cluster.submit("n2", cluster.request("n2", b"new"))
     cluster.submit("n2", cluster.request("n2", b"old", sent=True))
@@ -885,7 +885,7 @@ def test_a_request_is_told_to_the_leader_as_sent_before_when_an_earlier_host_may
 
 
 def test_a_commit_that_outlived_its_host_enters_the_log_although_another_holds_the_lease() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     cluster.take_granted("n3", "at work")
     cluster.submit("n2", cluster.request("n2", b"commit", lease=b"dead host's", sent=True))
@@ -894,7 +894,7 @@ def test_a_commit_that_outlived_its_host_enters_the_log_although_another_holds_t
 
 
 def test_the_same_request_from_two_connections_is_queued_once() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     write_lock = cluster.take_granted("n1", "at work")
     first = cluster.request("n2", b"x")
@@ -910,7 +910,7 @@ def test_the_same_request_from_two_connections_is_queued_once() -> None:
 
 def test_a_failed_node_tells_those_whose_requests_it_sent_at_once() -> None:
     """It will never apply them, so there is nothing to wait for; whether they were executed it cannot say."""
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     request = cluster.request("n2")
     cluster.submit("n2", request)
@@ -920,7 +920,7 @@ def test_a_failed_node_tells_those_whose_requests_it_sent_at_once() -> None:
 
 
 def test_a_host_that_stops_tells_all_who_wait_and_takes_nothing_new() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     core = cluster.cores["n2"]
     request, opening = cluster.request("n2"), PendingItem(b"o" * 16, cluster.now + 5)
     barriers: list[int | None] = []
@@ -939,7 +939,7 @@ def test_a_host_that_stops_tells_all_who_wait_and_takes_nothing_new() -> None:
 
 
 def test_an_origin_is_asked_for_until_it_is_open() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     opening = PendingItem(b"o" * 16, cluster.now + 5)
     cluster.cores["n2"].open_origin(opening)
     cluster.elect("n1")
@@ -958,7 +958,7 @@ def test_an_origin_is_asked_for_until_it_is_open() -> None:
 
 
 def test_nobody_asks_for_an_origin_after_its_deadline() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.cores["n2"].open_origin(PendingItem(b"o" * 16, cluster.now + 5))
     cluster.now += 6
     cluster.cores["n2"].tick()
@@ -967,9 +967,9 @@ def test_nobody_asks_for_an_origin_after_its_deadline() -> None:
     assert cluster.log == []
 
 
-def opening_behind_the_lease() -> tuple[Cluster, PendingItem]:
+def opening_behind_the_lease() -> tuple[ScriptedCores, PendingItem]:
     """n1 leads and holds the lease; what n2 asked for has just missed its deadline."""
-    cluster = Cluster(lease_timeout=None)
+    cluster = ScriptedCores(lease_timeout=None)
     cluster.elect("n1")
     cluster.take_granted("n1", "INSERT of the holder")
     opening = PendingItem(b"o" * 16, cluster.now + 1)
@@ -1002,7 +1002,7 @@ def test_a_refusal_is_heard_also_when_it_comes_a_moment_after_the_deadline() -> 
 
 def test_what_was_sent_to_a_leaders_former_office_is_dropped() -> None:
     """An old message that arrives late could open a closed origin again, and be taken for new under it."""
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     cluster.cores["n2"].open_origin(PendingItem(b"o" * 16, cluster.now + 5))
     cluster.submit("n2", cluster.request("n2", b"late"))
@@ -1017,7 +1017,7 @@ def test_what_was_sent_to_a_leaders_former_office_is_dropped() -> None:
 
 
 def test_a_member_is_willing_to_lead_when_it_said_so_in_this_session_and_lately() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     cluster.deliver()
     reports = cluster.reports["n1"]
@@ -1040,7 +1040,7 @@ def test_a_member_is_willing_to_lead_when_it_said_so_in_this_session_and_lately(
 
 def test_who_cannot_apply_an_entry_leaves_leading_to_whoever_has_got_past_it() -> None:
     """Also to one that is reluctant, or stuck itself further on: else neither would ever get a copy of the other."""
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     cluster.deliver()
     reports = cluster.reports["n1"]
@@ -1059,7 +1059,7 @@ def test_who_cannot_apply_an_entry_leaves_leading_to_whoever_has_got_past_it() -
 
 def test_the_parts_of_a_transaction_go_ahead_of_those_who_wait_and_its_lease_goes_on() -> None:
     """And the leader knows that this is what they wait for, until the transaction itself has come."""
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     write_lock = cluster.take_granted("n2", "UPDATE large")
     leader = cluster.cores["n1"].leader
@@ -1096,7 +1096,7 @@ def test_the_parts_of_a_transaction_go_ahead_of_those_who_wait_and_its_lease_goe
 
 def test_what_waits_at_the_leader_is_not_refused_while_its_patience_stands_still() -> None:
     """The budget of a request is spent by the clock of deadlines, on both sides."""
-    cluster = Cluster()
+    cluster = ScriptedCores()
     stood = 0.0
     for core in cluster.cores.values():
         core.leader._deadline_clock = SimpleNamespace(now=lambda: cluster.now - stood)
@@ -1119,7 +1119,7 @@ def test_what_waits_at_the_leader_is_not_refused_while_its_patience_stands_still
 
 def test_what_a_leader_says_of_itself_counts_for_a_moment() -> None:
     """A leader that is silent, or another node, keeps nobody waiting."""
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     for source in ("n1", "n3"):
         cluster.reports["n2"].on_message(source, {"applying": {"statement": source}})
@@ -1130,7 +1130,7 @@ def test_what_a_leader_says_of_itself_counts_for_a_moment() -> None:
 
 def test_the_leader_alone_has_forgotten_parts_removed() -> None:
     """Once, however often it is asked for while that waits."""
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     for address in MEMBERS:
         cluster.cores[address].leader.expire_parts()
@@ -1139,7 +1139,7 @@ def test_the_leader_alone_has_forgotten_parts_removed() -> None:
 
 
 def test_a_lease_that_a_node_cannot_use_yet_goes_to_the_next_and_comes_back_when_it_can() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     cluster.log += [b"", b""]
     cluster.refresh()
@@ -1162,7 +1162,7 @@ def test_a_lease_that_a_node_cannot_use_yet_goes_to_the_next_and_comes_back_when
 
 def test_a_node_that_defers_does_not_ask_for_the_lease_twice() -> None:
     """Another transaction of its own waits behind the one that was deferred."""
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     cluster.log.append(b"")
     cluster.refresh()
@@ -1180,7 +1180,7 @@ def test_a_node_that_defers_does_not_ask_for_the_lease_twice() -> None:
 
 
 def test_who_gives_up_while_it_is_deferred_leaves_the_queue() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     cluster.log.append(b"")
     cluster.refresh()
@@ -1197,7 +1197,7 @@ def test_who_gives_up_while_it_is_deferred_leaves_the_queue() -> None:
 
 
 def test_a_deferred_claim_is_made_anew_with_the_next_leader() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     cluster.log.append(b"")
     cluster.refresh()
@@ -1211,7 +1211,7 @@ def test_a_deferred_claim_is_made_anew_with_the_next_leader() -> None:
 
 
 def test_full_disks_refuse_a_new_request_but_none_that_may_be_committed_already() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     cluster.elect("n1")
     cluster.cores["n1"].leader.disk_space_refusal = lambda *_: "database or disk is full"
     new, resent = cluster.request("n2", b"new"), cluster.request("n2", b"resent", sent=True)
@@ -1222,7 +1222,7 @@ def test_full_disks_refuse_a_new_request_but_none_that_may_be_committed_already(
 
 
 def test_a_claim_that_arrives_before_the_new_leader_is_told_of_its_election_is_served() -> None:
-    cluster = Cluster()
+    cluster = ScriptedCores()
     write_lock = cluster.take("n2", "INSERT")
     cluster.leader, cluster.term = "n1", 1
     cluster.ports["n1"].view = cluster.view_of("n1")

@@ -35,7 +35,7 @@ Make = Callable[..., Replica]
 LEASE = 3000
 
 
-class Cluster:
+class LockedReplica:
     """A replica, and processes that ask it for locks. ``time`` is that of the next entry."""
 
     def __init__(self, replica: Replica) -> None:
@@ -69,11 +69,11 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster(make_replica: Make) -> Cluster:
-    return Cluster(make_replica("CREATE TABLE t(a)"))
+def cluster(make_replica: Make) -> LockedReplica:
+    return LockedReplica(make_replica("CREATE TABLE t(a)"))
 
 
-def test_one_has_the_lock_and_the_others_follow_in_order_of_arrival(cluster: Cluster) -> None:
+def test_one_has_the_lock_and_the_others_follow_in_order_of_arrival(cluster: LockedReplica) -> None:
     first = cluster.ask(LockAction.TAKE, "first")
     assert first > 0
     assert [cluster.ask(LockAction.TAKE, who) for who in ("second", "third")] == [0, 0]
@@ -87,20 +87,20 @@ def test_one_has_the_lock_and_the_others_follow_in_order_of_arrival(cluster: Clu
     assert cluster.ask(LockAction.TAKE, "third") > second
 
 
-def test_who_asks_again_has_the_same_lock(cluster: Cluster) -> None:
+def test_who_asks_again_has_the_same_lock(cluster: LockedReplica) -> None:
     """He may not know what became of his first request."""
     token = cluster.ask(LockAction.TAKE, "first")
     assert cluster.ask(LockAction.TAKE, "first") == cluster.ask(LockAction.RENEW, "first") == token
 
 
-def test_who_would_not_wait_has_no_place_in_the_line(cluster: Cluster) -> None:
+def test_who_would_not_wait_has_no_place_in_the_line(cluster: LockedReplica) -> None:
     cluster.ask(LockAction.TAKE, "first")
     assert cluster.ask(LockAction.TRY, "hasty") == 0
     cluster.ask(LockAction.RELEASE, "first")
     assert cluster.ask(LockAction.TAKE, "other") > 0
 
 
-def test_a_lease_ends_and_a_renewal_does_not_bring_it_back(cluster: Cluster) -> None:
+def test_a_lease_ends_and_a_renewal_does_not_bring_it_back(cluster: LockedReplica) -> None:
     token = cluster.ask(LockAction.TAKE, "first")
     cluster.record(LEASE - 100)
     assert cluster.ask(LockAction.RENEW, "first") == token
@@ -111,7 +111,7 @@ def test_a_lease_ends_and_a_renewal_does_not_bring_it_back(cluster: Cluster) -> 
     assert cluster.ask(LockAction.TRY, "other") > token
 
 
-def test_a_place_in_the_line_is_a_lease_too(cluster: Cluster) -> None:
+def test_a_place_in_the_line_is_a_lease_too(cluster: LockedReplica) -> None:
     """Else all would wait for one who has died while he waited."""
     cluster.ask(LockAction.TAKE, "first")
     cluster.ask(LockAction.TAKE, "dies")
@@ -122,7 +122,7 @@ def test_a_place_in_the_line_is_a_lease_too(cluster: Cluster) -> None:
     assert cluster.ask(LockAction.TAKE, "waits") > 0
 
 
-def test_a_lock_outlives_any_time_in_which_nothing_enters_the_log(cluster: Cluster) -> None:
+def test_a_lock_outlives_any_time_in_which_nothing_enters_the_log(cluster: LockedReplica) -> None:
     """One entry is applied for minutes, or a transaction holds the write lease: no renewal can get through."""
     token = cluster.ask(LockAction.TAKE, "first")
     cluster.time += 600_000
@@ -133,7 +133,7 @@ def test_a_lock_outlives_any_time_in_which_nothing_enters_the_log(cluster: Clust
     assert cluster.ask(LockAction.RENEW, "first") == token
 
 
-def test_a_write_under_a_lock_that_was_lost_leaves_nothing(cluster: Cluster) -> None:
+def test_a_write_under_a_lock_that_was_lost_leaves_nothing(cluster: LockedReplica) -> None:
     fence = Fence("a", cluster.ask(LockAction.TAKE, "first"))
     assert cluster.write("INSERT INTO t VALUES (1)", fence).status is Status.DONE
     cluster.record(LEASE)
@@ -147,7 +147,7 @@ def test_a_write_under_a_lock_that_was_lost_leaves_nothing(cluster: Cluster) -> 
     assert cluster.replica.rows("SELECT a FROM t") == [(1,), (5,)]
 
 
-def test_a_large_transaction_has_its_fence_in_its_parts(cluster: Cluster) -> None:
+def test_a_large_transaction_has_its_fence_in_its_parts(cluster: LockedReplica) -> None:
     token = cluster.ask(LockAction.TAKE, "first")
     replica, ended = cluster.replica, []
     for fence in (Fence("a", token), Fence("a", token + 1)):
@@ -165,14 +165,14 @@ def test_a_large_transaction_has_its_fence_in_its_parts(cluster: Cluster) -> Non
     assert replica.machine.parted == 0
 
 
-def test_a_lock_does_not_move_what_transactions_are_based_on(cluster: Cluster) -> None:
+def test_a_lock_does_not_move_what_transactions_are_based_on(cluster: LockedReplica) -> None:
     base = cluster.replica.machine.base
     cluster.ask(LockAction.TAKE, "first")
     assert cluster.replica.machine.base == base
 
 
 def test_tokens_grow_over_a_restore_and_a_recovery_which_free_all_locks(
-    cluster: Cluster, make_replica: Make, tmp_path: Path
+    cluster: LockedReplica, make_replica: Make, tmp_path: Path
 ) -> None:
     """Also where a backup comes into another group, which has given lower ones."""
     for number in range(3):
@@ -180,7 +180,7 @@ def test_tokens_grow_over_a_restore_and_a_recovery_which_free_all_locks(
     token = cluster.ask(LockAction.TAKE, "first")
     prepare(cluster.replica.path, tmp_path / "backup", Layout(4096, "UTF-8"), REGISTRARS)
     later = cluster.ask(LockAction.TAKE, "first", "later")
-    for there in (cluster, Cluster(make_replica())):
+    for there in (cluster, LockedReplica(make_replica())):
         sent = send_file(tmp_path / "backup", b"l" * 16)
         (outcome,) = there.replica.apply(item(sent, parts(there.replica, sent)), solo=True, time=there.time)
         assert outcome.status is Status.DONE
@@ -192,7 +192,7 @@ def test_tokens_grow_over_a_restore_and_a_recovery_which_free_all_locks(
         assert there.replica.rows("SELECT name FROM sqlite_schema WHERE name = '_raftsqlite_tokens'") == []
 
 
-def restored(cluster: Cluster, backup: Path, clock: int) -> int:
+def restored(cluster: LockedReplica, backup: Path, clock: int) -> int:
     """The first token after a restore whose entry has this wall clock."""
     sent, machine = send_file(backup, b"l" * 16), cluster.replica.machine
     entry = Entry(cluster.time, (item(sent, parts(cluster.replica, sent)),), True, clock)
@@ -201,10 +201,10 @@ def restored(cluster: Cluster, backup: Path, clock: int) -> int:
 
 
 def test_tokens_grow_from_restore_to_restore_of_one_backup_in_whichever_group(
-    cluster: Cluster, make_replica: Make, tmp_path: Path
+    cluster: LockedReplica, make_replica: Make, tmp_path: Path
 ) -> None:
     """A clock that is behind or absurd does no harm, and entries of an older protocol give what they gave."""
-    backup, now, new = tmp_path / "backup", 1_800_000_000_000, Cluster(make_replica())
+    backup, now, new = tmp_path / "backup", 1_800_000_000_000, LockedReplica(make_replica())
     token = cluster.ask(LockAction.TAKE, "first")
     prepare(cluster.replica.path, backup, Layout(4096, "UTF-8"), REGISTRARS)
     tokens = [restored(cluster, backup, now)]
@@ -217,7 +217,7 @@ def test_tokens_grow_from_restore_to_restore_of_one_backup_in_whichever_group(
     assert tokens[-1] < 2**53
 
 
-def test_locks_survive_a_restart(cluster: Cluster) -> None:
+def test_locks_survive_a_restart(cluster: LockedReplica) -> None:
     token = cluster.ask(LockAction.TAKE, "first")
     cluster.time += 600_000
     cluster.ask(LockAction.TAKE, "second")
@@ -227,7 +227,7 @@ def test_locks_survive_a_restart(cluster: Cluster) -> None:
 
 
 def test_there_is_a_limit_which_locks_that_are_over_do_not_count(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: LockedReplica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(locks, "MAX_CLAIMS", 3)
     assert all(cluster.ask(LockAction.TAKE, "first", name) for name in "abc")
@@ -254,7 +254,7 @@ def test_what_no_node_could_decode_does_not_get_into_the_log(place: int, value: 
 def test_nodes_agree_however_the_entries_were_batched(make_replica: Make) -> None:
     """And no two have a lock, nor has a token been given twice."""
     chance = random.Random(choose_seed())
-    one, other = Cluster(make_replica("CREATE TABLE t(a)")), Cluster(make_replica("CREATE TABLE t(a)"))
+    one, other = LockedReplica(make_replica("CREATE TABLE t(a)")), LockedReplica(make_replica("CREATE TABLE t(a)"))
     given: dict[int, tuple[str, str]] = {}
     for _ in range(60):
         one.time += chance.choice((1, 200, 900, 5000))

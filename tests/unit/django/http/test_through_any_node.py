@@ -10,7 +10,7 @@ import pytest
 from django_raftsqlite.http.api import Api
 from django_raftsqlite.node.registry import close_node
 from tests.support.http_client import Client
-from tests.support.nodes import Cluster, cluster
+from tests.support.nodes import InProcessNodes, cluster
 
 pytestmark = pytest.mark.slow
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def clients(tmp_path: Path) -> Iterator[list[Client]]:
     with cluster(tmp_path, 3, durable=False) as nodes:
-        assert isinstance(nodes, Cluster)
+        assert isinstance(nodes, InProcessNodes)
         nodes.leader()
         yield [Client(Api("default", config)) for config in nodes.configs]
         for config in nodes.configs:
