@@ -90,6 +90,7 @@ LOCK_MANAGER_SINCE = 9
 KEYED_DIGESTS_SINCE = 10
 """Changed rows are hashed by their keys, and not in the way in which a version of SQLite lists them."""
 COMPARING_WATCHES_SINCE = 10
-"""A watch's triggers name all columns of their table. The `migrate` of an older release could then drop none."""
+"""A watch's triggers name all columns of their table. The `migrate` of an older release could then drop none.
+A REPLACE that may have deleted a watched row unseen makes the consumers reload."""
 REFERENCE_SINCE = 10
 """A log entry names the cluster's reference SQLite. A member with another one commits only confirmed results."""

@@ -27,14 +27,12 @@ MOST_KEPT = 100_000
 """The number of changes that are kept. The older ones are deleted after every :data:`DELETED_AT_ONCE` new ones."""
 DELETED_AT_ONCE = 100
 
-CHANGES = service_tables.CHANGES
-WATCHED = f"{CHANGES}_tables"
+CHANGES, WATCHED, NEWEST = service_tables.CHANGES, service_tables.WATCHED, service_tables.NEWEST
 POSITIONS = "raftsqlite_followers"
 """The consumers' positions. No trigger writes them, so they are in an ordinary table."""
 LOCK = "follower "
 """The prefix of a consumer's lock."""
 
-NEWEST = f"(SELECT ifnull(max(id), 0) FROM {CHANGES})"
 EXISTS = f"SELECT 1 FROM pragma_table_info('{WATCHED}') LIMIT 1"
 _PROTOCOL = "SELECT ifnull(max(version), 1) FROM _raftsqlite_protocol"
 _TRIGGERS = f"sqlite_schema WHERE type = 'trigger' AND name GLOB '{CHANGES}_on_*'"

@@ -37,6 +37,8 @@ INVERTED = "raftsqlite_inverted"
 
 CHANGES = "raftsqlite_changes"
 """The name of the change feed's table, and the prefix of its triggers and of its list of watched tables."""
+WATCHED = f"{CHANGES}_tables"
+NEWEST = f"(SELECT ifnull(max(id), 0) FROM {CHANGES})"
 
 DERIVED = (INVERTED, CHANGES)
 """The prefixes of our own triggers on a project's tables, and of the tables that those triggers write.

@@ -31,6 +31,7 @@ _NOT_CODE = re.compile(
     r"""'[^']*'?|"[^"]*"?|`[^`]*`?|\[[^\]]*\]?|(?P<comment>--[^\n]*|/\*.*?(?:\*/|\Z))""", re.DOTALL
 )
 
+_REPLACE = re.compile(r"\b(REPLACE\s+INTO|(UPDATE\s+OR|ON\s+CONFLICT)\s+REPLACE)\b", re.IGNORECASE)
 _ASCII_LOWER = str.maketrans(ascii_uppercase, ascii_uppercase.lower())
 
 DML = frozenset({"INSERT", "REPLACE", "UPDATE", "DELETE"})
@@ -156,6 +157,11 @@ def masked(sql: str) -> str:
     Search the result, in which all positions are unchanged, for keywords and parameters.
     """
     return _NOT_CODE.sub(lambda found: (" " if found["comment"] else '"') * len(found[0]), sql)
+
+
+def replaces(sql: str) -> bool:
+    """Return whether a write or a definition resolves collisions by REPLACE."""
+    return "REPLACE" in sql.upper() and _REPLACE.search(masked(sql)) is not None
 
 
 def has_keyword(sql: str, keyword: str) -> bool:

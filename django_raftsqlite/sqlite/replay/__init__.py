@@ -8,6 +8,7 @@
 - ``digest`` records a transaction's changes for the running digest, and ``inserts`` is a faster way for one new row.
   ``table_digest`` hashes whole tables if the changes cannot be recorded.
 - ``rowids`` detects tables that have used the largest rowid, after which SQLite picks rowids at random.
+- ``replaced_rows`` makes the change feed's consumers reload if REPLACE may have deleted a row unseen.
 - ``parts`` splits and reassembles a transaction that is too large for one entry.
 - ``restoring`` prepares, sends and reassembles the file of a restore.
 - ``replacing`` replaces the whole content of the database, with a snapshot or a backup for example.

@@ -11,6 +11,7 @@ import apsw
 
 from ...common.protocols import (
     BOUNDED_SINCE,
+    COMPARING_WATCHES_SINCE,
     COUNTS_SINCE,
     KEYED_DIGESTS_SINCE,
     ORPHANS_SINCE,
@@ -42,6 +43,7 @@ from .digest import MAX_MEMORY_BYTES, Recorder, by_key, feed_schema
 from .execution import result_of, run
 from .inserts import Inserts, Target
 from .parts import StoredStatements
+from .replaced_rows import ReplacedRows
 from .rowids import LARGEST_BYTES, Rowids
 from .table_digest import hash_tables, written_tables
 from .write_sets import find_miswritten
@@ -115,6 +117,7 @@ class TransactionRunner:
         self._inserts = Inserts(connection)
         self._rowids = Rowids(connection)
         self._pragmas = StatePragmas(connection)
+        self._replaced: ReplacedRows | None = None
         self._changed_schema = False
         self._protocol, self._keyed, self._moving = 0, False, False
         self.statement = ""
@@ -248,11 +251,16 @@ class TransactionRunner:
             self._pragmas.set_within(pragmas)
 
         ended = self._rowids.at_end() if protocol >= REPEATED_SINCE and not DML.isdisjoint(done) else None
+        replaced = self._replaced = self._replaced or ReplacedRows(connection)
+        is_unseen = protocol >= COMPARING_WATCHES_SINCE and not pragmas.get("recursive_triggers")
+        at_risk = replaced.before(transaction.statements, defines=definitions) if is_unseen else []
         decision = digested(run, transaction, done, seen)
         if ended is not None and decision.changed and self._rowids.may_draw(transaction.statements, ended):
             undo()
             drawn = self._rowids.draws(run, undo)
             decision = _failed(_NO_ROWID_LEFT) if drawn else digested(run, transaction, done, seen)
+        if at_risk:
+            replaced.after(at_risk)
         connection.execute("RELEASE _raftsqlite")
         if definitions:
             self._reload_schema()
@@ -523,6 +531,7 @@ class TransactionRunner:
         """
         self._connection.execute("PRAGMA writable_schema = RESET")
         self._recorder.schema_changed()
+        self._replaced = None
         self._inserts.forget()
         self._rowids.forget()
         self._pragmas.forget()

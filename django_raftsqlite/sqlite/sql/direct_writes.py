@@ -9,7 +9,6 @@ changed meanwhile.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import lru_cache
@@ -25,7 +24,7 @@ from ..entry import RowLock
 from ..lock_modes import KEY, LOCKED, SHARED, WHOLE
 from ..service_tables import NOT_DERIVED
 from ..tables import DEFINITIONS, load_number, read_protocol
-from ..text import DML, Token, folded, masked, target_table, tokens, traits
+from ..text import DML, Token, folded, replaces, target_table, tokens, traits
 from ..text import names as names_in
 from .classify import Classified, may_count
 from .expressions import COSTLY, SEARCHING, any_long, is_bounded
@@ -53,7 +52,6 @@ _NAMES: Final = """
 _ALLOWED_NAMES: Final = frozenset([*_NAMES.split(), "binary", "nocase", "rtrim"])
 _KEYWORDS: Final = "AND AS BETWEEN CASE CAST CHECK ELSE IN IS KEY NOT ON OR THEN UNIQUE WHEN"
 _NOT_CALLS: Final = frozenset(_KEYWORDS.split())
-_REPLACE: Final = re.compile(r"\b(REPLACE\s+INTO|(UPDATE\s+OR|ON\s+CONFLICT)\s+REPLACE)\b", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,7 +122,7 @@ class Schema:
         return True
 
     def _removes_keys(self, sql: str, classified: Classified) -> bool:
-        return classified.keyword == "DELETE" or _replaces(sql) or not classified.updated.isdisjoint(self.keys)
+        return classified.keyword == "DELETE" or replaces(sql) or not classified.updated.isdisjoint(self.keys)
 
     def c_functions_for(self, found: Classified) -> frozenset[str]:
         """Return the functions relying on the C library that a write may call through triggers, indexes etc."""
@@ -215,7 +213,7 @@ def _read(connection: SQLiteConnection, known: KnownSchema) -> Schema:
     acting = [(parent, child) for parent, child, acts, _ in references if acts]
     searched = _with_parents({parent for parent, _, _, indexed in references if not indexed}, acting)
     # With ON CONFLICT REPLACE in its definition, any write to a table may delete rows.
-    running |= {table for _, table, sql in rows if table in searched and _replaces(sql)}
+    running |= {table for _, table, sql in rows if table in searched and replaces(sql)}
     keys: Any = ((table, key) for table in searched for (key,) in connection.execute(_KEYS, (table,)))
     reacting = _with_parents(running | computing, acting)
     views = {folded(table) for kind, table, sql in stored if kind == "view" or sql.startswith("CREATE VIRTUAL")}
@@ -245,11 +243,6 @@ def _grouped(pairs: Iterable[tuple[str, str]]) -> dict[str, list[str]]:
     for key, value in sorted(set(pairs)):
         groups.setdefault(key, []).append(value)
     return groups
-
-
-def _replaces(sql: str) -> bool:
-    """Return whether a write or a table's definition resolves collisions by REPLACE."""
-    return "REPLACE" in sql.upper() and _REPLACE.search(masked(sql)) is not None
 
 
 def _with_parents(tables: Iterable[str], acting: list[tuple[str, str]]) -> frozenset[str]:

@@ -314,6 +314,58 @@ def test_a_later_trigger_of_the_project_hides_no_change(row):
     assert news(row) == [("update", 1)]
 
 
+UNIQUE = "CREATE UNIQUE INDEX place_named ON place_row (lower(name)) WHERE name > 'x'"
+REPLACING = "REPLACE INTO place_row (id, owner_id, name) VALUES (9, 1, 'z')"
+ON_OTHER = "CREATE TRIGGER place_on AFTER INSERT ON place_other BEGIN"
+DISPLACING = {
+    "insert": ([UNIQUE], [REPLACING]),
+    "update": ([UNIQUE], ["UPDATE OR REPLACE place_row SET name = 'z' WHERE id = 2"]),
+    "new index": ([], [UNIQUE, REPLACING, "DROP INDEX place_named"]),
+    "trigger": ([UNIQUE, f"{ON_OTHER} {REPLACING}; END"], ["INSERT INTO place_other VALUES (1)"]),
+    "through a trigger": (
+        [UNIQUE, f"{ON_OTHER} UPDATE place_row SET name = 'z' WHERE id = 2; END"],
+        ["INSERT OR REPLACE INTO place_other VALUES (1)"],
+    ),
+    "definition": (
+        [
+            "ALTER TABLE place_row RENAME TO place_old",
+            "CREATE TABLE place_row (id INTEGER PRIMARY KEY, owner_id, name UNIQUE ON CONFLICT REPLACE)",
+            "INSERT INTO place_row VALUES (1, 1, 'z')",
+            "DROP TABLE place_old",
+        ],
+        ["INSERT INTO place_row VALUES (9, 1, 'z')"],
+    ),
+}
+
+
+@BOTH
+@pytest.mark.parametrize("kind", DISPLACING)
+def test_a_row_that_replace_deletes_for_another_unique_key_leads_to_a_reload(row, kind):
+    definitions, statements = DISPLACING[kind]
+    for each in ["UPDATE place_row SET name = 'z' WHERE id = 1", *definitions]:
+        sql(each)
+    news(row)
+    with transaction.atomic():
+        for each in statements:
+            sql(each)
+    assert not sql("SELECT 1 FROM place_row WHERE id = 1")
+    assert news(row) == ["missed"]
+    assert news(row) == []
+
+
+def test_a_replace_that_can_hide_no_deletion_leads_to_no_reload(row):
+    sql(REPLACING)
+    sql(UNIQUE)
+    sql("REPLACE INTO place_owner SELECT * FROM place_owner")
+    sql("UPDATE place_row SET name = replace(name, 'z', 'zz') WHERE id = 9")
+    sql("PRAGMA recursive_triggers = ON")
+    try:
+        sql("REPLACE INTO place_row (id, owner_id, name) VALUES (10, 1, 'zz')")
+    finally:
+        sql("PRAGMA recursive_triggers = OFF")
+    assert news(row) == [("insert", 9), ("update", 9), ("delete", 9), ("insert", 10)]
+
+
 def test_an_unwatched_table_is_not_followed_silently(state, row):
     migrate(state, Unwatch("Row"))
     with pytest.raises(ProgrammingError, match=r'Add Watch\("place.Row"\)'):

@@ -1,0 +1,54 @@
+"""The rows that REPLACE deletes from a watched table without firing a trigger (https://sqlite.org/lang_conflict.html).
+
+The change feed cannot name such a row if it collided on another key than its primary key, so its consumers reload.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from itertools import dropwhile
+from typing import Any
+
+import apsw
+
+from ..entry import Statements
+from ..service_tables import CHANGES, NEWEST, NOT_DERIVED, WATCHED
+from ..text import folded, replaces, target_table, tokens
+
+_WATCHED = f"""SELECT lower(name), sql,
+    EXISTS (SELECT 1 FROM pragma_index_list(own.name) WHERE "unique" AND origin <> 'pk')
+    FROM sqlite_schema AS own WHERE type = 'table'
+    AND lower(name) IN (SELECT lower(tbl_name) FROM sqlite_schema WHERE name GLOB '{CHANGES}_on_*')"""
+_TRIGGERS = f"SELECT sql FROM sqlite_schema WHERE type = 'trigger' AND {NOT_DERIVED}"
+_RELOAD = f"""UPDATE {WATCHED} SET since = {NEWEST}
+    WHERE name = ?1 AND EXISTS (SELECT 1 FROM {CHANGES} WHERE id > ?2 AND tbl_name = ?1 COLLATE NOCASE)"""
+
+
+class ReplacedRows:
+    """The watched tables of one schema from which REPLACE may delete rows unseen. It uses the apply connection."""
+
+    def __init__(self, connection: apsw.Connection) -> None:
+        self._connection: Any = connection
+        found: Any = self._connection.execute(_WATCHED).fetchall()
+        self._watched = {table for table, _, _ in found}
+        self._with_second_key = {table for table, _, has_key in found if has_key}
+        triggers = [sql for (sql,) in self._connection.execute(_TRIGGERS)] if found else []
+        bodies = (dropwhile(lambda token: token.text.upper() != "BEGIN", tokens(sql)) for sql in triggers)
+        # A statement's REPLACE also holds for the writes of its triggers.
+        self._indirect = {folded(token.name) for body in bodies for token in body}
+        self._always = {table for table, sql, _ in found if replaces(sql)}
+        self._always |= self._indirect if any(map(replaces, triggers)) else set()
+
+    def before(self, statements: Statements, *, defines: bool) -> list[tuple[str, int]]:
+        """Return the tables that a transaction puts at risk, for :meth:`after`. If it ``defines``, any may be."""
+        tables, reached = self._watched if defines else self._with_second_key, self._always
+        for sql in filter(replaces, (statement.sql for statement in statements)) if tables else ():
+            reached = tables if defines else {target_table(sql), *reached, *self._indirect}
+        with suppress(apsw.SQLError):  # raw SQL has dropped the feed's tables, on all nodes
+            return [(table, self._connection.execute(f"SELECT {NEWEST}").get) for table in sorted(tables & reached)]
+        return []
+
+    def after(self, tables: list[tuple[str, int]]) -> None:
+        """Make the consumers reload those of the tables that the transaction has written."""
+        with suppress(apsw.SQLError):
+            self._connection.executemany(_RELOAD, tables)
