@@ -13,7 +13,7 @@ import apsw
 from django_raftsqlite.dbapi.connection import Connection
 
 from .clients import SPARE
-from .machine import NEW, OLD
+from .machine import NEW, OLD, Machine
 from .restores import ROWS
 from .world import Violation
 
@@ -161,15 +161,15 @@ class Aftermath:
 
         Learners send no copies of the database. The case arises when the voters that could apply the entry are
         removed. It also arises with a newcomer that a short-lived process hosts, which stays a learner.
+        And if only the stuck member has the reference SQLite, the others wait for its result.
         """
         simulation = self._simulation
         running = [machine for machine in simulation.there if machine.host is not None and machine.process.alive]
         for machine in running:
             stuck = machine.host._applier.stuck
             able = [each for each in running if stuck and each.host._applied.index >= stuck.index]
-            if able and all(
-                each.learner or (each.reluctant and each.address not in each.members.voters) for each in able
-            ):
+            awaited = stuck and not able and stuck.index in machine.never and simulation.scenario.differing
+            if awaited or (able and all(map(_sends_no_copy, able))):
                 simulation.world.note(f"an operator fixes the cause on {machine.address}")
                 machine.never.clear()
                 simulation.world.spawn(machine.process, machine.host._applier.try_again, "retry")
@@ -290,3 +290,7 @@ def _overwrite(path: Path, at: int, content: bytes) -> None:
         file.seek(at)
         file.write(content)
     os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+
+def _sends_no_copy(machine: Machine) -> bool:
+    return machine.learner or (machine.reluctant and machine.address not in machine.members.voters)

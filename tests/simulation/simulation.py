@@ -384,7 +384,7 @@ def _settings(simulation: Simulation) -> list[tuple[Any, str, Any]]:
         (applier, "BRIEF_PAUSE_ENTRIES", 0),  # else the mixed workload would leave the loop hardly anything to apply
         (applier, "explain", lambda error, _machine: str(error)),  # the free disk space would vary the text
         (attempts, "FIRST_PAUSE_SECONDS", 0.5),
-        (attempts, "MAX_PAUSE_SECONDS", 2.0),
+        (attempts, "MAX_PAUSE_SECONDS", 8.0 if scenario.differing else 2.0),  # above the wait for a digest
         (reserve, "SIZE", 64),
         (log, "HEADROOM", 0),  # else the log would outlast every full disk
         (stuck, "MAX_PAUSE_SECONDS", 2.0),

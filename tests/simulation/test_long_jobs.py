@@ -16,8 +16,8 @@ from .scripted import scripted
 from .transactions import CREATE, FIRST, OTHER, THIRD, alone, atomic, hold, keep_busy, keep_the_write_lock
 
 RETURN_SECONDS = 0.2
-CYCLE_SECONDS = RETURN_SECONDS + pace.WAIT_SECONDS + pace.DOUBLED_WORK_SECONDS
-"""The time from one pause to the next: the return, and the work that pays for it."""
+CYCLE_SECONDS = 1.1
+"""The time from one pause to the next: the return, and 0.9 s of work to pay for it. Two waits take twice that."""
 
 
 @contextmanager

@@ -239,6 +239,7 @@ def test_a_write_that_ends_processes_is_aborted_although_no_member_has_the_refer
         pytest.param(302, id="a deadly request, while the members await the digest"),
         pytest.param(502, id="all have left the reference, and only the leader cannot apply the next entry"),
         pytest.param(640, id="a second request of an entry must be aborted, while a member awaits the digest"),
+        pytest.param(953, id="only the stuck member has the reference, until an operator repairs it"),
     ],
 )
 def test_a_move_gets_past_an_entry_that_some_cannot_apply(seed):

@@ -27,8 +27,8 @@ class Versions:
 
     The checks require that all members commit the same, which is more than any client can see. The design has one
     exception, in which a leader applies entries unconfirmed. That is checked to happen only if a majority has left
-    the reference, or on a follower if all voters have. The node then computes what the reference would, unless a test
-    sets ``forks``.
+    the reference, or on a follower if all voters have its SQLite. The node then computes what the reference would,
+    unless a test sets ``forks``.
 
     ``differences`` counts the results that were rolled back, ``unconfirmed`` those entries, and ``switches`` has the
     log indexes at which the reference changed.
@@ -104,11 +104,12 @@ class Versions:
         self.unconfirmed += 1
         simulation = self._simulation
         recently = simulation.world.now - REPORTS_LAST
-        others = {each.address for each in simulation.machines if each.sqlite != reference}
-        others |= {each.address for each, moment in self._moved.items() if moment > recently}
+        moved = {each.address for each, moment in self._moved.items() if moment > recently}
+        others = moved | {each.address for each in simulation.machines if each.sqlite != reference}
+        alike = moved | {each.address for each in simulation.machines if each.sqlite == machine.sqlite}
         has_led = machine.address in simulation.checks.leaders.values()
         configurations = machine.log._configurations
-        if not any(each.quorum(others) if has_led else each.voters <= others for each in configurations):
+        if not any(each.quorum(others) if has_led else each.voters <= alike for each in configurations):
             raise Violation(f"{machine.address} applies an entry unconfirmed, and only {others} lack {reference}")
 
     def finish(self, seconds: float) -> None:

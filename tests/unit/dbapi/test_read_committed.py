@@ -629,7 +629,7 @@ def test_skip_locked_tests_only_a_few_rows_of_a_long_queue(site, monkeypatch, he
     worker, tested, blockers = site.begin(), [], LockTable.blockers
     monkeypatch.setattr(LockTable, "blockers", lambda *request: tested.append(request) or blockers(*request))
     assert worker.execute(f"SELECT id FROM item ORDER BY n, id LIMIT 1 {FOR_UPDATE_SKIP_LOCKED}").fetchall() == found
-    assert len(tested) < 50
+    assert len(tested) <= 2 * 17, "of 1,500 rows, it may try the wanted one and 16 spare ones twice"
 
 
 def test_the_status_shows_who_waits_for_whom_and_an_operator_can_end_the_holder(site):
