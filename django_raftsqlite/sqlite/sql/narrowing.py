@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Sequence
+from itertools import pairwise
 
 import apsw
 
 from ..entry import Row
-from ..text import DML, located_tokens, quoted, target_table
+from ..text import DML, folded, located_tokens, masked, outer_tokens, quoted, target_table, tokens, without_comments
 from .selects import SLICE
 
-_ONE_COLUMN = re.compile(r"\( (\S+ \. )?\S+ \) (AS \S+ )?FROM\b")
+_EXTREME = r'(?<=^SELECT )(MIN|MAX)(?= ?\( ?[\w."]+ ?\)( AS \S+)? FROM\b(?!.*\b(GROUP|HAVING)\b))'
+_PICK = re.compile(rf"{_EXTREME}|\b{SLICE.pattern}$", re.IGNORECASE)
+"""The parts by which a SELECT picks rows: min() or max() of its only column over all rows, and a LIMIT."""
 
 
 def among(alias: str, columns: Sequence[str], keys: Collection[Row]) -> str:
@@ -25,48 +28,55 @@ def among(alias: str, columns: Sequence[str], keys: Collection[Row]) -> str:
 
 
 def narrowed_write(sql: str, columns: Sequence[str], keys: Collection[Row]) -> tuple[str, bool]:
-    """Restrict an UPDATE or DELETE to some rows. Also return whether it *picks* rows, by a LIMIT, min() or max().
-
-    That part of ``IN (SELECT ...)`` is left out, since a row that was picked stays so although new rows precede it.
-    """
-    starts, tokens = zip(*(each for each in located_tokens(sql) if each[1].text != ";"), strict=True)
-    words = [token.text.upper() for token in tokens]
+    """Restrict an UPDATE or DELETE to some rows. Also return whether it *picks* rows, by a LIMIT, min() or max()."""
+    starts, written = zip(*(each for each in located_tokens(sql) if each[1].text != ";"), strict=True)
+    words = [token.text.upper() for token in written]
     alias, clause, picks = target_table(sql), "WITH", False
     where, end = None, starts[-1] + len(words[-1])
-    edits: list[tuple[int, int, str]] = []  # each start and end, with the new text
-    openers: list[int] = []  # the place of the token before each open parenthesis
+    openers: list[str] = []  # the word before each open parenthesis
     for place, word in enumerate(words):
         if word == "(":
-            openers.append(place - 1)
+            openers.append(words[place - 1])
         elif word == ")":
             openers.pop()
-        elif not openers:
-            if word == "AS" and clause in DML:
-                alias = tokens[place + 1].name
-            elif word in {"RETURNING", "ORDER", "LIMIT"}:
-                end = min(end, starts[place])
-            elif word == "WHERE":
-                where, clause = starts[place] + len(word), word
-            elif (word in DML and clause == "WITH") or (word, clause) in {("SET", "UPDATE"), ("FROM", "SET")}:
-                clause = word
-        elif word in {"LIMIT", "MIN", "MAX"} and clause != "SET" and all(words[each] != "EXISTS" for each in openers):
-            picks, opener = True, openers[-1]
-            is_negated = sum(words[each] == "NOT" for each in (*openers, opener - 1)) % 2
-            is_list = words[opener] == "IN" or (words[opener] == "=" and quoted(tokens[opener - 1].name) in columns)
-            if is_list and not is_negated and (sliced := SLICE.match(sql, starts[place])):
-                edits += [(starts[opener], starts[opener + 1], " IN "), (*sliced.span(), "")]
-            elif is_list and not is_negated and place == opener + 3 and _is_whole_extreme(words, place):
-                edits += [(starts[opener], starts[opener + 1], " IN "), (starts[place], starts[place + 1], "")]
-    only = among(alias, columns, keys)
-    edits += (
-        [(end, end, f"\nWHERE {only} ")] if where is None else [(where, where, f" {only} AND ("), (end, end, "\n) ")]
-    )
-    for start, stop, text in sorted(edits, reverse=True):
-        sql = sql[:start] + text + sql[stop:]
-    return sql, picks
+        elif openers:
+            picks |= word in {"LIMIT", "MIN", "MAX"} and clause != "SET" and "EXISTS" not in openers
+        elif word == "AS" and clause in DML:
+            alias = folded(written[place + 1].name)
+        elif word in {"RETURNING", "ORDER", "LIMIT"}:
+            end = min(end, starts[place])
+        elif word == "WHERE":
+            where, clause = starts[place], word
+        elif (word in DML and clause == "WITH") or (word, clause) in {("SET", "UPDATE"), ("FROM", "SET")}:
+            clause = word
+    condition = "1" if where is None else sql[where + len("WHERE") : end]
+    condition = _staying_picked(condition, alias, columns) if picks else condition
+    return f"{sql[: where or end]}\nWHERE {among(alias, columns, keys)} AND ({condition}\n) {sql[end:]}", picks
 
 
-def _is_whole_extreme(words: Sequence[str], place: int) -> bool:
-    """Return whether the min() or max() at ``place`` is one column's over all rows, and all that is selected."""
-    call = " ".join(words[place + 1 : place + 9])
-    return "GROUP" not in words and "HAVING" not in words and _ONE_COLUMN.match(call) is not None
+def _staying_picked(condition: str, alias: str, key: Sequence[str]) -> str:
+    """Return a condition under which a row that was picked stays so, although new rows precede it.
+
+    The LIMIT, min() or max() is left out of ``key IN (SELECT ...)``, if the row cannot have matched without that
+    part, and no change of the row can affect it. Anywhere else, that would admit rows that no longer match.
+    """
+    outer = list(outer_tokens(condition))
+    words = [folded(token.text) for _, token in outer]
+    if not {"or", "case", "select"}.isdisjoint(words):
+        return condition
+    if cuts := [start for start, token in outer if folded(token.text) == "and"]:
+        parts = (condition[start + len("AND") : end] for start, end in pairwise([-len("AND"), *cuts, len(condition)]))
+        return " AND ".join(_staying_picked(part, alias, key) for part in parts)
+    if words[-2:] != ["(", ")"]:
+        return condition
+    inner = without_comments(condition[outer[-2][0] + 1 : outer[-1][0]]).strip()
+    if len(words) == 2:
+        return f"({_staying_picked(inner, alias, key)})"
+    *left, operator = (folded(token.name) for _, token in outer[:-2])
+    is_key = left[:-1] in ([], [alias, "."]) and any(left[-1:] == [folded(each.strip('"'))] for each in key)
+    is_correlated = (alias, ".") in pairwise(folded(token.name) for token in tokens(inner))
+    if not is_key or operator not in {"in", "="} or is_correlated:
+        return condition
+    for found in reversed([*_PICK.finditer(masked(inner))]):
+        inner = inner[: found.start()] + inner[found.end() :]
+    return f"{condition[: outer[-3][0]]} IN ({inner})"

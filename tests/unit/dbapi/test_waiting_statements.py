@@ -42,6 +42,7 @@ def after_a_wait(site, sql, *, held=SECOND, meanwhile=(ARRIVES,), then=(LOCKS_TH
         ("UPDATE item SET n = 7 FROM line WHERE n = 0", [1, 3]),
         ("WITH seven (value) AS (VALUES (7)) UPDATE item SET n = (SELECT value FROM seven)", [1, 2, 3]),
         ("UPDATE item SET n = 7 WHERE id IN (SELECT id FROM item ORDER BY id DESC LIMIT 2)", [2, 3]),
+        ("UPDATE item SET n = 7 WHERE (n < 5 AND (item.id IN (SELECT id FROM item ORDER BY -id LIMIT 2)))", [2, 3]),
         ("UPDATE item SET n = 7 WHERE id = (SELECT id FROM item ORDER BY id DESC LIMIT 1 OFFSET 1)", [2]),
         ("UPDATE item SET n = 7 WHERE id = (SELECT max(id) FROM item WHERE id <> 3)", [2]),
         ('UPDATE item SET n = 7 WHERE id IN (SELECT MAX(U0."id") AS "last" FROM item U0 WHERE id <> 3)', [2]),
@@ -83,6 +84,23 @@ def test_a_write_picks_another_row_if_its_own_is_gone(site, picked):
     assert after_a_wait(site, f"UPDATE item SET n = 7 WHERE id {picked} RETURNING id", held=FIRST).fetchall() == [
         (2,)
     ]
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "n IN (SELECT n FROM item ORDER BY n LIMIT 1)",
+        "n IN (SELECT min(n) FROM item)",
+        "n = 0 OR id IN (SELECT id FROM item ORDER BY id LIMIT 1)",
+        "id > 0 AND (id IN (SELECT id FROM item ORDER BY id LIMIT 1)) OR n = 0",
+        "n IN (SELECT U0.id - 1 FROM item U0 WHERE U0.id IN (SELECT id FROM item ORDER BY id LIMIT 1))",
+        "id = (SELECT U0.id FROM item U0 ORDER BY U0.id = item.id + item.n DESC LIMIT 1)",
+        "n = 0 AND id IN (SELECT id FROM item ORDER BY id DESC LIMIT 1 + 2)",
+    ],
+)
+def test_a_write_with_a_slice_leaves_a_row_that_no_longer_matches(site, condition):
+    after_a_wait(site, f"UPDATE item SET n = 7 WHERE {condition}", then=())
+    assert site.rows("SELECT n FROM item WHERE id IN (2, 3)") == [(1,), (7,)]
 
 
 @pytest.mark.parametrize(
