@@ -27,10 +27,12 @@ from ...common.clock import monotonic
 from ...common.interruptions import is_interruption
 from ...exceptions import HostLost, IntegrityError, LeaseTimeout, OperationalError, TransactionConflict, Unavailable
 from ...node.api import Conflict, LeaseLost, Moved, NeedsDryRun, Urgency, WriteSession
+from ...node.messages.locks import Action
 from ...sqlite.dry_run.touched_rows import LargeWrite
 from ...sqlite.dry_run.views import NoView
 from ...sqlite.entry import Counts, NewIds, Parameters, Result, Statement
 from ...sqlite.errors import StatementError
+from ...sqlite.lock_modes import EVERYTHING
 from ...sqlite.text import traits
 from ..counting import Inserted
 from ..errors import from_reader, from_statement
@@ -187,7 +189,9 @@ class ReadCommittedTransaction(Transaction):
         locks, needs_lease = self._locks, writes and not traits(run.statement.sql).dml
         locks.begin_statement()
         self._enter(is_new=self.session is None and not locks, nowait=run.nowait)
-        if self.session is not None and self._parts.pace.is_due:
+        if self.policy.exclusive and locks.missing([EVERYTHING]):
+            self._lock_everything()
+        elif self.session is not None and self._parts.pace.is_due:
             self._yield_if_certain()
         attempts, write = count(), None
         while write is None:
@@ -209,6 +213,14 @@ class ReadCommittedTransaction(Transaction):
             self._write_set.add(write)
             self.activity.add_work(max(len(run.needed), run.outcome.rowcount))
         run.finish()
+
+    def _lock_everything(self) -> None:
+        """Outwait all others' locks after ``keep_turn()``. A later wait for a row would let other writers pass."""
+        locks = self._locks
+        if isinstance(self._runner, LeaseRunner) and (locks.contended or self.session is None):
+            self._yield(self._runner, is_busy=True)
+        locks.acquire([EVERYTHING], Action.WAIT_WITH_BACKOFF)
+        locks.begin_statement()  # which would free the lock at its end
 
     def _enter(self, *, is_new: bool = False, nowait: bool = False) -> None:
         """Begin a statement or COMMIT. A transaction that ``is_new`` may have to queue."""

@@ -262,6 +262,19 @@ def test_keep_turn_keeps_the_savepoints_and_hooks_of_a_transaction_that_has_not_
     assert site.rows("SELECT n FROM item ORDER BY id") == [(0,), (1,), (0,)] and ended and begun.committed
 
 
+@pytest.mark.parametrize("first", [FIRST, MANY], ids=["one row", "many rows"])
+def test_nobody_changes_what_is_read_after_a_late_keep_turn(site, first):
+    holder, job = site.begin(SECOND), site.begin()
+    job.execute(first).fetchall()
+    job.keep_turn()
+    reading = site.start(job.execute, "SELECT n FROM item WHERE id = 2")
+    committing = site.pool.submit(holder.commit)
+    job.execute("UPDATE item SET n = ? + 1 WHERE id = 2", reading.result().fetchone())
+    job.commit()
+    committing.result()
+    assert site.rows("SELECT n FROM item WHERE id = 2") == [(2,)]
+
+
 def test_each_read_sees_the_newest_rows_and_causes_no_conflict(site):
     reader = site.begin()
     for expected in range(3):
