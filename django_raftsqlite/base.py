@@ -173,7 +173,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         )
         connection.read_committed = configuration.read_committed
         if self.compatibility == "postgresql":
-            connection._begin_always()
+            connection._imitate_psycopg()
         if configuration.transaction_mode not in {"IMMEDIATE", "EXCLUSIVE"}:
             connection.relax_immediate()
         # A write that passed a TestCase's transaction would outlast the test's rollback.

@@ -208,9 +208,9 @@ class Connection:
         """
         self._executor.relaxes_immediate = True
 
-    def _begin_always(self) -> None:
-        """Outside autocommit mode, let a savepoint or a change of the schema begin a transaction, as psycopg does."""
-        self._executor.begins_always = True
+    def _imitate_psycopg(self) -> None:
+        """Let transactions begin and end as they do with psycopg."""
+        self._executor.is_like_psycopg = True
 
     @property
     def lost(self) -> bool:

@@ -61,8 +61,8 @@ class Executor:
     Each statement may run on a different SQLite connection. The executor therefore keeps all state that affects a
     statement's meaning: pragmas such as ``foreign_keys``, open savepoints and the transaction. ``functions`` tracks
     which SQLite connections have a given function, collation or module. ``begin_word`` follows the BEGIN of a
-    transaction that begins implicitly, and is None in autocommit mode. That happens before DML, or if it
-    ``begins_always``, before savepoints and changes of the schema too.
+    transaction that begins implicitly, and is None in autocommit mode. That happens before DML. If it
+    ``is_like_psycopg``, savepoints and changes of the schema begin one too, and a failed COMMIT ends it.
     """
 
     def __init__(
@@ -76,7 +76,7 @@ class Executor:
         committed: Callable[[], None] | None = None,
         patient: bool = True,
     ) -> None:
-        self.read_committed = self.relaxes_immediate = self.begins_always = False
+        self.read_committed = self.relaxes_immediate = self.is_like_psycopg = False
         self._patient = patient
         self._protocol = 0
         self._seen: Base | None = None  # what a transaction's session saw that this node's file may still lack
@@ -115,6 +115,8 @@ class Executor:
             action()
         except BaseException as error:
             self._note_unknown(error)
+            if self.is_like_psycopg and isinstance(error, IntegrityError) and not transaction.over:
+                transaction.rollback()
             raise
         finally:
             if transaction.over:
@@ -379,7 +381,7 @@ class Executor:
         for observer in self.write_observers:
             observer(sql)
         refuse_if_members_differ(self._node, c_functions_of_statement(sql, parameters), self.timeout)
-        begins = classified.dml or (self.begins_always and not classified.solo)
+        begins = classified.dml or (self.is_like_psycopg and not classified.solo)
         if self.transaction is None and self.begin_word is not None and begins:
             self._begin(self.begin_word or self._transaction_mode)
         if self.transaction is None:
@@ -691,7 +693,7 @@ class Executor:
         name = classified.savepoint or ""
         if classified.kind is Kind.SAVEPOINT:
             if self.transaction is None:
-                self._begin(implicit=self.begin_word is None or not self.begins_always)
+                self._begin(implicit=self.begin_word is None or not self.is_like_psycopg)
             action = self._opened.savepoint
         elif self.transaction is None:
             self._end_deferral()

@@ -1,8 +1,9 @@
 """With autocommit off, the PostgreSQL setup keeps nothing until commit(), as PostgreSQL does."""
 
 import pytest
-from django.db import ProgrammingError, connection, transaction
+from django.db import IntegrityError, ProgrammingError, connection, transaction
 from ledger.models import Account
+from shop.models import OrderLine
 
 
 @pytest.fixture(autouse=True)
@@ -36,6 +37,16 @@ def test_switching_autocommit_on_commits_no_unfinished_work():
     with pytest.raises(ProgrammingError, match=r"commit.*rollback"):
         transaction.set_autocommit(True)
     assert names() == []
+
+
+def test_a_failed_commit_ends_the_transaction():
+    Account.objects.create(name="failed")
+    OrderLine.objects.create(order_id=0, product_id=0, quantity=1, unit_price=1)
+    with pytest.raises(IntegrityError):
+        transaction.commit()
+    Account.objects.create(name="next")
+    transaction.commit()
+    assert names() == ["next"]
 
 
 def test_a_change_of_the_schema_is_rolled_back_too():
