@@ -200,11 +200,7 @@ class Executor:
             raise TypeError(f"executemany() argument 1 must be str, not {type(sql).__name__}")
         if traits(sql).verb not in DML:
             raise ProgrammingError("executemany() can only execute DML statements.")
-        total = 0
-        for parameters in sets:
-            answer = self.run(sql, parameters)
-            total += max(answer.rowcount, 0)
-        return total
+        return sum(max(self.run(sql, parameters).rowcount, 0) for parameters in sets)
 
     def batchable_statement(self, sql: str, parameters: Any, schema: Schema) -> Statement | None:
         """Return the bound statement if it may be sent in one transaction with other writes, or else None.
@@ -265,28 +261,17 @@ class Executor:
     ) -> Answer:
         if self._reads is not None:
             self._reads()  # The session satisfies every read level, but the callback must still see the read.
-        if answer := self._read_locally(transaction, sql, parameters, classified):
+        is_plain, is_long = not (classified.for_update or classified.counting), self._readers.chunked
+        if is_plain and is_long and (answer := self._read_long(transaction, sql, parameters)):
             return answer
-        if self._is_long_read(transaction) and (answer := self._read_long(transaction, sql, parameters, classified)):
-            return answer
+        is_local = is_plain and not is_long and classified.keyword == "SELECT"
+        if is_local and (result := transaction.read_locally(sql, self._adapted(sql, parameters))) is not None:
+            return _answer(result)
         return _answer(self._execute_in(transaction, sql, parameters, classified, writes=False))
 
-    def _read_locally(
-        self, transaction: SerializableTransaction, sql: str, parameters: Any, classified: Classified
-    ) -> Answer | None:
-        if classified.keyword != "SELECT" or classified.for_update or classified.counting or self._readers.chunked:
-            return None
-        result = transaction.read_locally(sql, self._adapted(sql, parameters))
-        return None if result is None else _answer(result)
-
-    def _is_long_read(self, transaction: Transaction) -> bool:
-        """Return whether the statement belongs to an ``iterator()`` that precedes the transaction's first write."""
-        return self._readers.chunked and not transaction.has_written
-
-    def _read_long(
-        self, transaction: Transaction, sql: str, parameters: Any, classified: Classified
-    ) -> Answer | None:
-        if classified.for_update or classified.counting or self._readers.current().private:
+    def _read_long(self, transaction: Transaction, sql: str, parameters: Any) -> Answer | None:
+        """Run the SELECT of an ``iterator()`` on a reader, if it precedes the transaction's first write."""
+        if transaction.has_written or self._readers.current().private:
             return None
         adapted = self._adapted(sql, parameters)
 
@@ -675,18 +660,11 @@ class Executor:
         """Switch ``defer_foreign_keys`` off, as SQLite does after the next statement outside a transaction."""
         self._pragmas.pop("defer_foreign_keys", None)
 
-    def _commit_statement(self, _sql: str, _parameters: Any, _classified: Classified) -> Answer:
+    def _end_statement(self, _sql: str, _parameters: Any, classified: Classified) -> Answer:
         if self.transaction is None:
             self._end_deferral()
-            raise operational("cannot commit - no transaction is active")
-        self.finish(self.transaction.commit)
-        return Answer()
-
-    def _rollback_statement(self, _sql: str, _parameters: Any, _classified: Classified) -> Answer:
-        if self.transaction is None:
-            self._end_deferral()
-            raise operational("cannot rollback - no transaction is active")
-        self.finish(self.transaction.rollback)
+            raise operational(f"cannot {classified.kind.value} - no transaction is active")
+        self.finish(self.transaction.commit if classified.kind is Kind.COMMIT else self.transaction.rollback)
         return Answer()
 
     def _savepoint(self, _sql: str, _parameters: Any, classified: Classified) -> Answer:
@@ -701,9 +679,6 @@ class Executor:
         else:
             action = self._opened.release if classified.kind is Kind.RELEASE else self._opened.rollback_to
         self.finish(lambda: action(name))
-        return Answer()
-
-    def _empty(self, _sql: str, _parameters: Any, _classified: Classified) -> Answer:
         return Answer()
 
     # ---- transactions
@@ -868,12 +843,12 @@ def _answer(result: Result) -> Answer:
 _RUN: dict[Kind, Callable[[Executor, str, Any, Classified], Answer]] = {
     Kind.WRITE: Executor._write,
     Kind.BEGIN: Executor._begin_statement,
-    Kind.COMMIT: Executor._commit_statement,
-    Kind.ROLLBACK: Executor._rollback_statement,
+    Kind.COMMIT: Executor._end_statement,
+    Kind.ROLLBACK: Executor._end_statement,
     Kind.SAVEPOINT: Executor._savepoint,
     Kind.RELEASE: Executor._savepoint,
     Kind.ROLLBACK_TO: Executor._savepoint,
     Kind.STATE_PRAGMA: Executor._state_pragma,
     Kind.LOCAL: Executor._local,
-    Kind.EMPTY: Executor._empty,
+    Kind.EMPTY: lambda *_: Answer(),
 }

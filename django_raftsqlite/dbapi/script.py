@@ -64,16 +64,14 @@ class Read:
 
     def failed(self, error: Exception) -> None:
         """Record the error that ended the read."""
-        converted = convert_error(error)
-        self.code, self.kind = converted.code, converted.kind
-        self.complete = True
+        self.end(convert_error(error))
 
-    def end(self, result: Result | None, error: StatementError | None) -> None:
+    def end(self, outcome: Result | StatementError) -> None:
         """Record the result or the error of a finished read in one call, and mark the read as complete."""
-        if result is not None:
-            self.add(result.rows)
-        if error is not None:
-            self.code, self.kind = error.code, error.kind
+        if isinstance(outcome, Result):
+            self.add(outcome.rows)
+        else:
+            self.code, self.kind = outcome.code, outcome.kind
         self.complete = True
 
     @property

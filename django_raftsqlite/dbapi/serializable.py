@@ -391,9 +391,7 @@ class SerializableTransaction(Transaction):
     def _record_read(self, statement: Statement, outcome: Result | StatementError) -> None:
         if isinstance(outcome, Result):
             self.new_rows.read(statement.sql, outcome)
-            self._script.read(statement).end(outcome, None)
-        else:
-            self._script.read(statement).end(None, outcome)
+        self._script.read(statement).end(outcome)
 
     def _run(self, statement: Statement, *, nowait: bool) -> Result:
         while True:
@@ -568,7 +566,7 @@ class SerializableTransaction(Transaction):
         if self.session is not None:
             self.execute(sql, None, writes=False)
         else:
-            self.record(sql, None, None).end(Result(), None)
+            self.record(sql, None, None).end(Result())
 
     # ---- the end
 
