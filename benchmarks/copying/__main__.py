@@ -11,7 +11,7 @@ import tempfile
 from pathlib import Path
 
 from tests.support.postgresql import running_postgresql
-from tests.support.projects import Project
+from tests.support.sites import Site
 
 MOST_TIME, MOST_MEMORY = 0.2, 1.5
 MODELS = """
@@ -41,7 +41,7 @@ print(time.monotonic() - began, resource.getrusage(resource.RUSAGE_SELF).ru_maxr
 DIRECTIONS = [("pg", "default"), ("default", "pg")]
 
 
-def measure(site: Project, line: str) -> tuple[float, float]:
+def measure(site: Site, line: str) -> tuple[float, float]:
     """Run a command, and return its seconds and its peak memory in MiB."""
     seconds, memory = map(float, site.run("-c", MEASURE, *line.split()).split())
     print(f"  {line:<65}{seconds:7.1f} s{memory:6.0f} MiB", flush=True)
@@ -53,7 +53,7 @@ def main() -> int:
     parser.add_argument("--rows", type=int, default=1_000_000)
     rows = parser.parse_args().rows
     with tempfile.TemporaryDirectory(prefix="copying-") as folder, running_postgresql() as server:
-        site = Project(Path(folder), "sales.settings")
+        site = Site(Path(folder), "sales.settings", deadline=600)
         site.run("-m", "django", "startproject", "sales", ".")
         (site.folder / "sales/models.py").write_text(MODELS)
         site.use(

@@ -6,19 +6,18 @@
 from __future__ import annotations
 
 import argparse
-import subprocess
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from pathlib import Path
 
 from rich.console import Console
 from rich.table import Table
 
 from tests.process.cluster import Cluster, ClusterNode
-from tests.process.migrating import Project, finish, prices
+from tests.process.migrating import Store, prices
 from tests.support import setups
+from tests.support.printing import Printing
 
 SETUP = setups.BACK_TO_BARE | setups.SQLITE  # the PostgreSQL setup needs our schema editor
 TIMEOUT_SECONDS = 3600.0
@@ -49,29 +48,31 @@ def main() -> None:
 
 def pauses(rows: int, code: str) -> list[float]:
     """Return the longest write during each change. ``code`` is put into each migration."""
-    with tempfile.TemporaryDirectory(prefix="migrations-") as folder, closing(Project(Path(folder))) as project:
+    with tempfile.TemporaryDirectory(prefix="migrations-") as folder:
+        project = Store(Path(folder))
+        project.deadline = TIMEOUT_SECONDS
         cluster = Cluster(Path(folder, "cluster"), timeout=TIMEOUT_SECONDS / 6, election_timeout=3, **SETUP)
         try:
             cluster.start(migrate=False)
             project.add(f'migrations.RunSQL("{prices(rows)}")')
-            finish(project.start(cluster[0], "migrate"), timeout=TIMEOUT_SECONDS)
+            project.on(cluster[0]).manage("migrate")
             found = []
             for operation in CHANGES.values():
                 cluster.converge(TIMEOUT_SECONDS)
                 project.add(operation, code)
-                command = project.start(cluster[0], "migrate")
+                command = project.on(cluster[0]).start("migrate")
                 with ThreadPoolExecutor() as pool:
                     found.append(max(pool.map(longest_write, cluster, [command] * 3)))
-                finish(command)
+                command.finish()
             return found
         finally:
             cluster.destroy()
 
 
-def longest_write(node: ClusterNode, command: subprocess.Popen[str]) -> float:
+def longest_write(node: ClusterNode, command: Printing) -> float:
     """Insert a row every 10 ms until the command has ended, and return the seconds of the slowest insert."""
     longest = 0.0
-    while command.poll() is None:
+    while command.running:
         began = time.monotonic()
         node.call("sql", wait=TIMEOUT_SECONDS, query="INSERT INTO store_price (name, amount) VALUES ('new', 1)")
         longest = max(longest, time.monotonic() - began)

@@ -12,7 +12,7 @@ from pathlib import Path
 from statistics import median, quantiles
 
 from django_raftsqlite.common.encryption import new_key
-from tests.process.backed_up_site import ALONE, Site, directory
+from tests.process.backed_up_site import ALONE, RunningStore, directory
 from tests.support import setups
 from tests.support.ports import free_ports
 
@@ -41,7 +41,9 @@ def watch(count: int, rounds: int) -> None:
         for number, peer in enumerate(peers):
             options = {**setups.BY_NAME["postgresql"], "node": peer, "peers": peers, "secret": "s" * 40}
             settings = f"{ALONE}OPTIONS.update({options}, archive=False)"
-            nodes[peer] = stack.enter_context(Site(Path(folder, str(number)), directory(Path(folder)), settings))
+            nodes[peer] = stack.enter_context(
+                RunningStore(Path(folder, str(number)), directory(Path(folder)), settings)
+            )
             nodes[peer](IMPORT, "node_status()")
         leader = nodes[nodes[peers[0]]("worker.prepare()", "node_status()['leader']")]
         print(f"{count} nodes: the watched table's rate, as a share of the other's (quartiles)")
@@ -59,7 +61,9 @@ def encryption(mebibytes: int) -> None:
         sites = []
         for name, option in (("plain", ""), ("encrypted", f"OPTIONS['archive']['key'] = '{folder}/key'")):
             sites.append(
-                stack.enter_context(Site(Path(folder, name), directory(Path(folder, name, "kept")), ALONE + option))
+                stack.enter_context(
+                    RunningStore(Path(folder, name), directory(Path(folder, name, "kept")), ALONE + option)
+                )
             )
             sites[-1](IMPORT, f"worker.fill({mebibytes})")
         print(f"{mebibytes} MiB: plain, and encrypted")

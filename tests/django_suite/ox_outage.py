@@ -14,7 +14,7 @@ import pytest
 from django.conf import settings
 
 from tests.process.cluster import Cluster, wait_until
-from tests.process.job_workers import Processes, numbers
+from tests.process.job_workers import numbers, queue_site
 
 settings.configure(DATABASES={"default": {}})  # The report of the run reads this setting.
 
@@ -34,19 +34,19 @@ assert b"fail_twice" in client.get(reverse("admin:django_ox_oxtask_changelist"),
 def test_retries_schedules_and_the_admin_work_and_an_outage_loses_no_task(tmp_path: Path) -> None:
     done, tries = tmp_path / "done", tmp_path / "tries"
     with ExitStack() as stack:
-        # The workers only attach, so killing a host process takes that node down.
-        cluster, processes = Cluster(tmp_path / "group", 3, election_timeout=2), Processes("ox_settings", host=False)
+        cluster = Cluster(tmp_path / "group", 3, election_timeout=2)
         stack.callback(cluster.destroy)
-        stack.callback(processes.close)
+        # The workers only attach, so killing a host process takes that node down.
+        sites = [queue_site(node, "ox_settings", host=False) for node in cluster]
         cluster.start(migrate=False)
-        processes.run(cluster[0], "django", "migrate", "--verbosity=0")
+        sites[0].manage("migrate", "--verbosity=0")
         cluster.converge()
         code = (
             f"from tests.process.jobs import *; fail_twice.enqueue({str(tries)!r}); "
             f"[note_twice.enqueue(number, {str(done)!r}, 0.2) for number in range(1, {TASKS + 1})]"
         )
-        processes.run(cluster[0], "django", "shell", "--command", code)
-        workers = [processes.start(node, "django", "ox_worker", "--interval=0.2") for node in cluster]
+        sites[0].shell(code)
+        workers = [site.start("ox_worker", "--interval=0.2", own_session=True) for site in sites]
         wait_until("tasks are running", lambda: len(numbers(done)) > 10, 60)
         cluster[1].kill()
         cluster[2].kill()
@@ -65,4 +65,4 @@ def test_retries_schedules_and_the_admin_work_and_an_outage_loses_no_task(tmp_pa
         assert [worker.end(signal.SIGTERM) for worker in workers] == [0, 0, 0]
         minutes = "SELECT substr(enqueued_at, 1, 16) FROM django_ox_oxtask WHERE instr(task_path, 'tick')"
         assert count("instr(task_path, 'tick')") <= len({row[0] for row in cluster[0].call("sql", query=minutes)}) + 1
-        processes.run(cluster[0], "django", "shell", "--command", ADMIN)
+        sites[0].shell(ADMIN)

@@ -18,7 +18,8 @@ import psycopg
 from tests.support.deadlines import scaled
 from tests.support.ports import free_range
 from tests.support.postgresql import running_postgresql
-from tests.support.projects import Project, block, command
+from tests.support.projects import block, command
+from tests.support.sites import Site
 
 from .environment import Environment, find_interpreter, own_dependencies
 
@@ -42,7 +43,7 @@ assert Client().get(picture).getvalue() == b"a picture"
 END = "all commands have run"
 
 
-def on_three_nodes(site: Project, port: int, *commands: list[str]) -> None:
+def on_three_nodes(site: Site, port: int, *commands: list[str]) -> None:
     """Start a cluster, run the commands on it, and stop it."""
     words = ["runcluster", "--noreload", f"--port={port}", f"--raft-port={port + 3}"]
     words += [f"--run={shlex.join(each)}" for each in (*commands, ["shell", "-v0", "-c", f"print({END!r})"])]
@@ -81,7 +82,7 @@ def main() -> None:
     environment.install(["Django==5.2.*", "wagtail==8.0.*", "psycopg[binary]", *own_dependencies()])
     environment.install_package()
     with tempfile.TemporaryDirectory(prefix="wagtail-") as folder, running_postgresql() as server:
-        site = Project(Path(folder), "harbour.settings.dev", environment.python)
+        site = Site(Path(folder), "harbour.settings.dev", environment.python, path=(), deadline=600)
         site.run(str(environment.python.with_name("wagtail")), "start", "harbour", ".")
         old, new = server.new_database(), server.new_database()
         on_postgresql = "INSTALLED_APPS += ['django.contrib.postgres']; DATABASES['default'] = "

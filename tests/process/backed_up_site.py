@@ -3,17 +3,12 @@
 from __future__ import annotations
 
 import json
-import os
-import subprocess
-import sys
 import zlib
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from tests.support.deadlines import scaled
-
-from .cluster import ROOT
+from tests.support.sites import Site
 
 SETTINGS = """
 SECRET_KEY, USE_TZ, TIME_ZONE = "x" * 50, True, "UTC"
@@ -123,23 +118,13 @@ def readable(folder: Path, word: bytes) -> set[Path]:
     return found
 
 
-class Site:
+class RunningStore(Site):
     """A running site in ``folder``, with backups in ``storage``. ``settings`` is appended to the default settings."""
 
     def __init__(self, folder: Path, storage: dict[str, Any], settings: str = "") -> None:
-        self.folder = folder
-        (folder / "store").mkdir(parents=True, exist_ok=True)
-        (folder / "store/__init__.py").touch()
-        (folder / "store/models.py").write_text(MODELS)
-        (folder / "conf.py").write_text(f"{SETTINGS}STORAGES['backups'] = {storage!r}\n{settings}")
-        self._process = subprocess.Popen(
-            [sys.executable, "-c", SERVER],
-            cwd=folder,
-            env={**os.environ, "DJANGO_SETTINGS_MODULE": "conf", "PYTHONPATH": str(ROOT)},
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-        )
+        conf = f"{SETTINGS}STORAGES['backups'] = {storage!r}\n{settings}"
+        super().__init__(folder, "conf", files={"store/__init__.py": "", "store/models.py": MODELS, "conf.py": conf})
+        self._process = self.open_pipes("-c", SERVER)
 
     def __call__(self, *code: str) -> Any:
         """Run the statements in the site's process, and return the value of the last one, which is an expression."""
@@ -156,10 +141,6 @@ class Site:
         assert ended == status, said
         return said
 
-    def __enter__(self) -> Site:
-        return self
 
-    def __exit__(self, *_: object) -> None:
-        """Kill the process without any cleanup, as if the machine were lost."""
-        self._process.kill()
-        self._process.communicate(timeout=scaled(30))
+Site = RunningStore
+"""The former name."""

@@ -5,12 +5,11 @@ from __future__ import annotations
 import ast
 import io
 import json
-import subprocess
 import sys
-from pathlib import Path
 from typing import Any
 
-ROOT = Path(__file__).resolve().parents[2]
+from tests.support.sites import ROOT, Site
+
 CACHE = {"BACKEND": "django_raftsqlite.cache.GroupCache"}
 
 
@@ -18,8 +17,8 @@ class Client:
     """The test's handle on the process. ``hosts`` are the aliases whose nodes the process opens at startup."""
 
     def __init__(self, settings: dict[str, Any], hosts: tuple[str, ...] = ()) -> None:
-        command = [sys.executable, "-m", __name__, json.dumps(settings), *hosts]
-        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=ROOT)
+        self._site = Site(ROOT)
+        self.process = self._site.open_pipes("-m", __name__, json.dumps(settings), *hosts)
 
     def __call__(self, code: str) -> Any:
         self.send(code)
@@ -34,9 +33,7 @@ class Client:
         return ast.literal_eval(self.process.stdout.readline())
 
     def close(self) -> None:
-        if self.process.returncode is None:
-            self.process.kill()
-            self.process.communicate()
+        self._site.close()
 
 
 def sql(text: str) -> list[Any]:

@@ -23,10 +23,10 @@ from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.registry import attach_node
 from tests.support.deadlines import scaled
 from tests.support.ports import free_ports
+from tests.support.sites import ROOT, Output, Site
 
 T = TypeVar("T")
 
-ROOT = Path(__file__).parents[2]
 TESTPROJECT = ROOT / "testproject"
 SECRET = "a secret for the tests, long enough"
 WORKER = "tests.process.worker"
@@ -51,10 +51,12 @@ class RemoteError(Exception):
         self.reason = reason
 
 
-def wait_until(what: str, probe: Callable[[], T | None], timeout: float = 30.0, *, every: float = 0.02) -> T:
+def wait_until(
+    what: str | Callable[[], str], probe: Callable[[], T | None], timeout: float = 30.0, *, every: float = 0.02
+) -> T:
     """Call ``probe`` every ``every`` seconds, and return the first truthy value.
 
-    Raise AssertionError, with the last value, when the timeout expires.
+    Raise AssertionError, with ``what`` and the last value, when the timeout expires.
     """
     timeout = scaled(timeout)
     deadline = time.monotonic() + timeout
@@ -62,7 +64,9 @@ def wait_until(what: str, probe: Callable[[], T | None], timeout: float = 30.0, 
         value = probe()
         if value:
             return value
-        assert time.monotonic() < deadline, f"not within {timeout:g} s: {what}; the last look gave {value!r}"
+        if time.monotonic() >= deadline:
+            what = what() if callable(what) else what
+            raise AssertionError(f"not within {timeout:g} s: {what}; the last look gave {value!r}")
         time.sleep(every)
 
 
@@ -220,8 +224,18 @@ def node_environment(settings: Mapping[str, Any], extra: Mapping[str, str] | Non
     }
 
 
+def node_site(
+    database: Mapping[str, Any], settings: str = "project.settings", folder: Path = TESTPROJECT, **options: Any
+) -> Site:
+    """Return the test project, or another one, with the settings ``database`` for its default database."""
+    return Site(folder, settings, environment=node_environment(database), **{"path": [ROOT, TESTPROJECT], **options})
+
+
 class ClusterNode:
-    """A cluster member, whose files persist across restarts. ``worker`` is the latest main process, or None."""
+    """A cluster member, whose files persist across restarts.
+
+    ``worker`` is the latest main process, or None. ``environment`` is added to the variables of its workers.
+    """
 
     def __init__(
         self,
@@ -246,6 +260,7 @@ class ClusterNode:
         self.environment: dict[str, str] = {}
         self.worker: Worker | None = None
         self._extra: list[Worker] = []
+        self._sites: list[Site] = []
         self.config = NodeConfig(self.name, address, tuple(peers), timeout=2.0)
         folder.mkdir()
 
@@ -280,8 +295,8 @@ class ClusterNode:
 
     def attach(self, **options: Any) -> Worker:
         """Start an additional process on the same database file. ``options`` override the node's OPTIONS."""
-        settings = {**self.settings, "OPTIONS": {**self.settings["OPTIONS"], **options}}
-        worker = Worker(settings, self.folder / f"attached{len(self._extra)}.log", self.environment, self.module)
+        log = self.folder / f"attached{len(self._extra)}.log"
+        worker = Worker(self._settings_with(options), log, self.environment, self.module)
         self._extra.append(worker)
         worker.wait_ready()
         return worker
@@ -290,6 +305,21 @@ class ClusterNode:
         """Run a verb in the main process."""
         assert self.worker is not None
         return self.worker.call(verb, session, wait, **args)
+
+    def site(self, *words: Any, options: Mapping[str, Any] | None = None, **others: Any) -> Site:
+        """Return a project for commands and servers on this node's machine, which :meth:`destroy` ends.
+
+        ``options`` override the node's OPTIONS. The other arguments are those of :func:`node_site`.
+        """
+        self._sites.append(node_site(self._settings_with(options or {}), *words, **others))
+        return self._sites[-1]
+
+    def manage(self, *words: str, **options: Any) -> Output:
+        """Run a management command of the test project on this node's machine, as :meth:`Site.manage` does."""
+        return node_site(self.settings).manage(*words, **options)
+
+    def _settings_with(self, options: Mapping[str, Any]) -> dict[str, Any]:
+        return {**self.settings, "OPTIONS": {**self.settings["OPTIONS"], **options}}
 
     def kill(self) -> None:
         """Kill the main process with SIGKILL."""
@@ -305,6 +335,8 @@ class ClusterNode:
         """Kill all processes of the node, in any state."""
         for worker in [*self._extra, *([self.worker] if self.worker is not None else [])]:
             worker.kill()
+        for site in self._sites:
+            site.close()
 
     def status(self) -> dict[str, Any] | None:
         """Return the node's status, or None if no process hosts the node or the request fails."""
@@ -329,7 +361,7 @@ class ClusterNode:
             if path.exists():
                 lines = path.read_text(errors="replace").splitlines()
                 parts.append("\n".join([f"--- {self.address} {path} ({len(lines)} lines)", *lines[-LOG_TAIL:]]))
-        return "\n".join(parts)
+        return "\n".join(parts + [site.tail() for site in self._sites if site.started])
 
 
 class Cluster:
@@ -372,6 +404,15 @@ class Cluster:
             self[0].call("migrate", wait=60)
             self.converge()
 
+    def add(self, **options: Any) -> ClusterNode:
+        """Return one more node, not yet started, which asks the first member to be admitted."""
+        index, address = len(self.nodes), f"127.0.0.1:{free_ports(1)[0]}"
+        options = {"join": [self[0].address], **options}
+        node = ClusterNode(index, self.folder / f"node{index}", address, [], options, module=self[0].module)
+        del node.settings["OPTIONS"]["peers"]
+        self.nodes.append(node)
+        return node
+
     def by_address(self, address: str) -> ClusterNode:
         """Return the member with the given address."""
         return next(node for node in self.nodes if node.address == address)
@@ -408,11 +449,10 @@ class Cluster:
 
     def make_leader(self, chosen: ClusterNode) -> None:
         """Transfer the leadership to a member."""
-        transfer = [sys.executable, str(TESTPROJECT / "manage.py"), "raft", "transfer", chosen.address]
 
         def leads() -> bool:
             if self.agreed_leader() is not chosen:
-                subprocess.run(transfer, env=node_environment(chosen.settings), timeout=scaled(60), check=False)
+                print(chosen.manage("raft", "transfer", chosen.address, status=None).with_stderr)
             return self.agreed_leader() is chosen
 
         wait_until(f"{chosen} leads", leads, 90)

@@ -3,47 +3,20 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.support.printing import Printing
+from tests.support.sites import Site
 
-from .cluster import ROOT, ClusterNode, node_environment
+from .cluster import ROOT, ClusterNode
 
 SOAK = "RAFTSQLITE_SOAK_SECONDS" in os.environ
 DEADLINE = 900.0 if SOAK else 60.0
 
 
-class Processes:
-    """Processes of the nodes' machines, with the queue in their settings."""
-
-    def __init__(self, settings: str = "jobs_settings", **options: bool) -> None:
-        self._variables = {"DJANGO_SETTINGS_MODULE": f"tests.process.{settings}"}
-        self._options = options
-        self._started: list[Printing] = []
-
-    def start(self, node: ClusterNode, *command: str) -> Printing:
-        process = Printing(
-            [sys.executable, "-m", *command],
-            folder=ROOT,
-            environment=node_environment(
-                {**node.settings, "OPTIONS": node.settings["OPTIONS"] | self._options}, self._variables
-            ),
-            deadline=DEADLINE,
-            own_session=True,
-        )
-        self._started.append(process)
-        return process
-
-    def run(self, node: ClusterNode, *command: str) -> None:
-        """Run it to its end, without an error."""
-        process = self.start(node, *command)
-        assert process.wait() == 0, "\n".join(process.lines)
-
-    def close(self) -> None:
-        for process in self._started:
-            process.close()
+def queue_site(node: ClusterNode, settings: str = "jobs_settings", **options: bool) -> Site:
+    """Return the test project on a node's machine, with the queue in its settings."""
+    return node.site(f"tests.process.{settings}", ROOT, options=options, deadline=DEADLINE)
 
 
 def numbers(place: Path) -> Sequence[int]:

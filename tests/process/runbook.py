@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import shlex
 import shutil
@@ -15,8 +14,10 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from tests.support.printing import Printing
+from tests.support.sites import Output, Site
+
 from .cluster import ROOT, TESTPROJECT, inspect_file, node_environment, wait_until
-from .starter import Starter
 
 SETTINGS = "tests.process.runbook_settings"
 TIMEOUT_SECONDS = 90.0
@@ -101,24 +102,22 @@ def _edit(path: Path, pattern: str, replacement: str | Callable[[re.Match[str]],
     path.write_text(text)
 
 
-class Machine:
-    """A machine with settings and two services, which ``starter`` starts with a particular version of the package.
+class Machine(Site):
+    """A machine with settings and two services, which import a version of the package from the folders ``code``.
 
     The service ``shop-web`` is a :mod:`~tests.process.pen`, which attaches to ``shop-node``.
     """
 
-    def __init__(self, folder: Path, index: int, address: str, options: Mapping[str, Any], starter: Starter) -> None:
+    def __init__(self, folder: Path, index: int, address: str, options: Mapping[str, Any], code: list[Path]) -> None:
+        super().__init__(folder / f"machine{index}", SETTINGS)
         self.index = index
         self.address = address
-        self.folder = folder / f"machine{index}"
-        self.folder.mkdir()
         self.file = self.folder / "db.sqlite3"
         self.options: dict[str, Any] = {"node": address, "timeout": 20, **options}
-        self.starter = starter
-        self.running: dict[str, subprocess.Popen] = {}
+        self.code = code
+        self.running: dict[str, Printing] = {}
         self._backups = folder / "backups"
         self._records: list[Path] = []
-        self._commands = 0
 
     def __repr__(self) -> str:
         return f"<machine {self.index} {self.address}>"
@@ -126,81 +125,55 @@ class Machine:
     def up(self) -> None:
         """Start both services, as ``systemctl start`` does."""
         for service in SERVICES:
-            self.start(service)
+            self.start_service(service)
 
     def down(self) -> None:
         """Stop both services, as ``systemctl stop`` does."""
         for service in reversed(SERVICES):
-            self.stop(service)
+            self.stop_service(service)
 
     def reload(self) -> None:
         """Restart only the web service, as ``systemctl reload`` does."""
-        self.stop("shop-web")
-        self.start("shop-web")
+        self.stop_service("shop-web")
+        self.start_service("shop-web")
 
-    def start(self, service: str) -> None:
+    def start_service(self, service: str) -> None:
         """Start the process of one service."""
         assert service not in self.running, f"{self}: {service} runs"
-        words, options = ["manage", "raft", "node"], self.options
+        words, options = ["django", "raft", "node"], self.options
         if service == "shop-web":
             self._records.append(self.folder / f"record{len(self._records)}")
             self._records[-1].touch()
             words = ["tests.process.pen", f"{self.index}.{len(self._records)}", str(self._records[-1])]
             options = {**options, "host": False}
-        environment = self._environment(options)
-        self.running[service] = self.starter.start(words, environment, self.folder, self.folder / f"{service}.log")
+        self.running[service] = self.start_python("-m", *words, **self._variables(options))
 
-    def stop(self, service: str) -> None:
+    def stop_service(self, service: str) -> None:
         """Stop one service with SIGTERM, if running, and assert a clean exit."""
         started = self.running.pop(service, None)
         if started is not None:
-            started.send_signal(signal.SIGTERM)
-            status = started.wait(TIMEOUT_SECONDS)
-            assert status == 0, f"{self}: {service} ended with {status}\n{self.tail()}"
+            started.signal(signal.SIGTERM)
+            started.finish()
 
     def kill(self) -> None:
         """Kill both services with SIGKILL, as if the machine had failed."""
         for started in self.running.values():
-            started.send_signal(signal.SIGKILL)
-        while self.running:
-            self.running.popitem()[1].wait(TIMEOUT_SECONDS)
+            started.signal(signal.SIGKILL)
+        self.running.clear()
+        self.close()
 
-    def manage(self, *words: str, expected: int | None = 0) -> str:
-        """Run a management command, assert the exit status ``expected`` (None allows any), and return the output."""
-        status, printed = self.run(*words)
-        told = f"{self}: {shlex.join(words)} ended with {status}\n{printed}"
-        assert expected in {None, status}, f"{told}\n{self.tail()}"
-        return printed
-
-    def run(self, *words: str) -> tuple[int, str]:
-        """Run a management command, and return the exit status and the output."""
-        self._commands += 1
-        output = self.folder / f"command{self._commands}"
-        environment = self._environment(self.options)
-        status = self.starter.start(["manage", *words], environment, self.folder, output).wait(120)
-        return status, output.read_text()
-
-    def status(self) -> dict[str, Any] | None:
-        """Return the parsed output of ``raft status``, or None while no process hosts the node."""
-        printed = self.manage("raft", "status", "--format", "json", expected=None)
-        try:
-            found: dict[str, Any] = json.loads(printed)
-        except ValueError:
-            return None
-        return found
-
-    def tail(self) -> str:
-        """Return the last lines of each of the machine's logs."""
-        logs = sorted(self.folder.glob("*.log"))
-        return "\n".join(f"--- {log}\n" + "\n".join(log.read_text().splitlines()[-40:]) for log in logs)
+    def run(self, *words: str, status: int | None = 0, **variables: str) -> Output:
+        """Run a command with the machine's present code and options."""
+        return super().run(*words, status=status, **self._variables(self.options) | variables)
 
     def written(self) -> list[Written]:
         """Return the writes that the machine's successive web servers attempted, in order."""
         return [write for record in self._records for write in _read(record)]
 
-    def _environment(self, options: Mapping[str, Any]) -> dict[str, str]:
-        settings = {"NAME": str(self.file), "OPTIONS": dict(options)}
-        return node_environment(settings, {"TESTPROJECT_BACKUPS": str(self._backups)})
+    def _variables(self, options: Mapping[str, Any]) -> dict[str, str]:
+        extra = {"PYTHONPATH": ":".join(map(str, self.code)), "DJANGO_SETTINGS_MODULE": SETTINGS}
+        database = {"NAME": str(self.file), "OPTIONS": dict(options)}
+        return node_environment(database, {**extra, "TESTPROJECT_BACKUPS": str(self._backups)})
 
 
 @dataclass
@@ -237,16 +210,16 @@ class Step:
 class Crew:
     """The operator who carries out the runbook's commands on the machines.
 
-    ``present`` starts processes with the current package and application, ``upgraded`` with the next version of the
-    package, and ``deployed`` also with the next release of the application. ``stands_for`` maps the addresses, hosts
+    ``present`` are the folders of the current package and application, ``upgraded`` has the next version of the
+    package, and ``deployed`` also the next release of the application. ``stands_for`` maps the addresses, hosts
     and folders on the page to the ones used in the test.
     """
 
     book: Runbook
     folder: Path
-    present: Starter
-    upgraded: Starter
-    deployed: Starter
+    present: list[Path]
+    upgraded: list[Path]
+    deployed: list[Path]
     machines: list[Machine] = field(default_factory=list)
     stands_for: dict[str, str] = field(default_factory=dict)
     steps: list[Step] = field(default_factory=list)
@@ -254,8 +227,8 @@ class Crew:
     def machine(self, address: str, **options: Any) -> Machine:
         """Add and return a machine that runs the newest version found on any other machine."""
         versions = [self.present, self.upgraded, self.deployed]
-        starter = max((each.starter for each in self.machines), key=versions.index, default=self.present)
-        self.machines.append(Machine(self.folder, len(self.machines), address, options, starter))
+        code = max((each.code for each in self.machines), key=versions.index, default=self.present)
+        self.machines.append(Machine(self.folder, len(self.machines), address, options, code))
         return self.machines[-1]
 
     @property
@@ -297,14 +270,22 @@ class Crew:
             case "shop-manage" if words[:2] == ["raft", "status"] and "until" in line.note:
                 probe = self._probe(line, at)
                 wait_until(
-                    f"{at}: {line.note}", lambda: probe() and at.run(*words)[0] == 0, TIMEOUT_SECONDS, every=0.2
+                    f"{at}: {line.note}",
+                    lambda: probe() and at.manage(*words, status=None).status == 0,
+                    TIMEOUT_SECONDS,
+                    every=0.2,
                 )
             case "shop-manage" if expected == 0 and words[:2] in (["raft", "status"], ["raft", "verify"]):
                 # The leader or another member may be briefly unreachable.
-                wait_until(f"{at}: {shlex.join(words)}", lambda: at.run(*words)[0] == 0, TIMEOUT_SECONDS, every=0.2)
+                wait_until(
+                    f"{at}: {shlex.join(words)}",
+                    lambda: at.manage(*words, status=None).status == 0,
+                    TIMEOUT_SECONDS,
+                    every=0.2,
+                )
             case "shop-manage":
                 answers = ["--yes"] if tuple(words[:2]) in ANSWERED and "--into" not in words else []
-                at.manage(*words, *answers, expected=expected)
+                at.manage(*words, *answers, status=expected)
             case "systemctl":
                 assert words[-1] == "shop", line
                 {"start": at.up, "stop": at.down, "disable": at.down}[words[0]]()

@@ -6,7 +6,6 @@ import http.client
 import json
 import shutil
 import sys
-import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
@@ -15,26 +14,18 @@ from typing import Any
 
 import pytest
 
-from tests.support.deadlines import scaled
 from tests.support.ports import free_range
 from tests.support.printing import Printing
+from tests.support.sites import Site
 
-TESTPROJECT = Path(__file__).resolve().parents[2] / "testproject"
+from .cluster import TESTPROJECT, wait_until
+
 NODES = 3
 DEADLINE = 60.0
 
 
-def until(condition: Callable[[], Any], what: Callable[[], str]) -> Any:
-    deadline = time.monotonic() + scaled(DEADLINE)
-    while time.monotonic() < deadline:
-        if value := condition():
-            return value
-        time.sleep(0.02)
-    return pytest.fail(what())
-
-
-class Cluster(Printing):
-    """A runcluster process with captured output."""
+class Runcluster(Printing):
+    """A runcluster process with captured output. It starts and restarts its nodes itself."""
 
     def __init__(self, project: Path, ports: int, *arguments: str) -> None:
         self.port = ports
@@ -73,7 +64,9 @@ class Cluster(Printing):
                 return None
             return {node: status["host"]["pid"] for node, status in found.items()}
 
-        pids: dict[int, int] = until(statuses, lambda: "not every node answers:\n" + "\n".join(self.lines))
+        pids: dict[int, int] = wait_until(
+            lambda: "not every node answers:\n" + "\n".join(self.lines), statuses, DEADLINE
+        )
         return pids
 
     def leader(self) -> int:
@@ -83,7 +76,7 @@ class Cluster(Printing):
             told = {node: self.get(node, "/node.json") for node in range(1, NODES + 1)}
             return next((node for node, each in told.items() if each and each["role"] == "leader"), None)
 
-        return int(until(found, lambda: "nobody leads:\n" + "\n".join(self.lines)))
+        return int(wait_until(lambda: "nobody leads:\n" + "\n".join(self.lines), found, DEADLINE))
 
     def raft_address(self, node: int) -> str:
         """Return a node's Raft address."""
@@ -95,15 +88,20 @@ class Cluster(Printing):
         return None if answer is None else sorted(set(answer["events"]))
 
 
-@pytest.fixture
-def start(tmp_path: Path) -> Iterator[Callable[..., Cluster]]:
-    project = tmp_path / "project"
-    shutil.copytree(TESTPROJECT, project, ignore=shutil.ignore_patterns("data", ".raftsqlite", "__pycache__"))
-    ports = free_range(2 * NODES)
-    started: list[Cluster] = []
+def copy_of_testproject(folder: Path) -> Site:
+    """Return a copy without data, which a test may change."""
+    shutil.copytree(TESTPROJECT, folder, ignore=shutil.ignore_patterns("data", ".raftsqlite", "__pycache__"))
+    return Site(folder, "project.settings")
 
-    def make(*arguments: str) -> Cluster:
-        started.append(Cluster(project, ports, *arguments))
+
+@pytest.fixture
+def start(tmp_path: Path) -> Iterator[Callable[..., Runcluster]]:
+    project = copy_of_testproject(tmp_path / "project").folder
+    ports = free_range(2 * NODES)
+    started: list[Runcluster] = []
+
+    def make(*arguments: str) -> Runcluster:
+        started.append(Runcluster(project, ports, *arguments))
         return started[-1]
 
     yield make

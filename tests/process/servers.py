@@ -9,7 +9,6 @@ import math
 import os
 import signal
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Mapping, Sequence
@@ -20,7 +19,7 @@ from typing import Any, NamedTuple
 from tests.support.ports import free_ports
 from tests.support.processes import alive
 
-from .cluster import ROOT, TESTPROJECT, ClusterNode, Worker, node_environment, wait_until
+from .cluster import ClusterNode, Worker, wait_until
 
 TIMEOUT = 15.0
 """The seconds that a request may wait for the cluster (OPTIONS["timeout"]); less than REQUEST_TIMEOUT."""
@@ -54,9 +53,6 @@ def kill(pid: int) -> Kill:
     return Kill(before, time.monotonic())
 
 
-OWN_VIEWS = {"PYTHONPATH": f"{TESTPROJECT}:{ROOT}", "DJANGO_SETTINGS_MODULE": "tests.process.server_settings"}
-
-
 class Server:
     """A web server process and the workers, which listen on a free port and use the settings of ``node``.
 
@@ -73,16 +69,9 @@ class Server:
         ask: bool = True,
     ) -> None:
         (self.port,) = free_ports(1)
-        self.log = node.folder / "server.log"
-        with self.log.open("ab") as output:
-            self._process = subprocess.Popen(
-                [sys.executable, "-X", "faulthandler", *(part.format(port=self.port) for part in command)],
-                cwd=TESTPROJECT,
-                env=node_environment(node.settings, {**OWN_VIEWS, **(environment or {})}),
-                stdout=output,
-                stderr=output,
-                start_new_session=True,
-            )
+        words = "-X", "faulthandler", *(part.format(port=self.port) for part in command)
+        site = node.site("tests.process.server_settings", deadline=60)
+        self.process = site.start_python(*words, own_session=True, **(environment or {}))
         if not ask:
             return
         try:
@@ -94,7 +83,7 @@ class Server:
     @property
     def pid(self) -> int:
         """The process id of the server's main process, whose children are the workers."""
-        return self._process.pid
+        return self.process.pid
 
     def children(self) -> list[int]:
         """Return the process ids of the workers."""
@@ -115,14 +104,13 @@ class Server:
         except ValueError:
             return response.status, text.decode(errors="replace")
 
-    def stop(self, timeout: float = 60.0) -> int:
+    def stop(self) -> int:
         """Send SIGTERM, wait for the server to exit, and return the exit status.
 
         gunicorn waits half a minute for a worker that started too late to receive the signal.
         """
-        self._process.terminate()
         try:
-            return self._process.wait(timeout)
+            return self.process.end(signal.SIGTERM)
         except subprocess.TimeoutExpired:
             self.show_stacks()
             raise AssertionError("the server did not stop; its log has the stacks") from None
@@ -136,16 +124,10 @@ class Server:
 
     def destroy(self) -> None:
         """Kill the server and the workers with SIGKILL."""
-        with contextlib.suppress(ProcessLookupError):
-            os.killpg(self._process.pid, signal.SIGKILL)
-        self._process.wait()
-
-    def tail(self) -> str:
-        """Return the last lines of the server's log."""
-        return "\n".join(self.log.read_text(errors="replace").splitlines()[-80:])
+        self.process.kill_group()
 
     def _answers(self) -> bool:
-        assert self._process.poll() is None, f"the server ended:\n{self.tail()}"
+        assert self.process.running, f"the server ended:\n{self.process.tail()}"
         try:
             return self.request("GET", "/api/balances/")[0] == 200
         except (OSError, http.client.HTTPException):

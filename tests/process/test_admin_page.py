@@ -22,7 +22,8 @@ import pytest
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 from .chromium import CHROMIUM, TIMEOUT_MS
-from .running import NODES, Cluster, start, until
+from .cluster import wait_until
+from .running import NODES, Runcluster, start
 
 __all__ = ["start"]
 
@@ -86,7 +87,7 @@ def browser() -> Iterator[Browser]:
 
 
 @pytest.fixture
-def cluster(start: Callable[..., Cluster]) -> Iterator[Cluster]:
+def cluster(start: Callable[..., Runcluster]) -> Iterator[Runcluster]:
     """Three nodes with their pages, and somebody who writes on all of them."""
     made = start("--noreload", "--no-restart", "--migrate", "--run", "seed --admin admin --orders 3")
     made.wait_for(r"^seed +\| 42 products")
@@ -132,7 +133,7 @@ class Visitor:
 
 
 @pytest.fixture
-def visit(browser: Browser, cluster: Cluster) -> Iterator[Callable[..., Visitor]]:
+def visit(browser: Browser, cluster: Runcluster) -> Iterator[Callable[..., Visitor]]:
     """Opens windows: of the node with that number."""
     made: list[Visitor] = []
 
@@ -145,7 +146,9 @@ def visit(browser: Browser, cluster: Cluster) -> Iterator[Callable[..., Visitor]
         visitor.context.close()
 
 
-def test_the_page_of_a_live_group_while_its_leader_is_killed(cluster: Cluster, visit: Callable[..., Visitor]) -> None:
+def test_the_page_of_a_live_group_while_its_leader_is_killed(
+    cluster: Runcluster, visit: Callable[..., Visitor]
+) -> None:
     """One visitor, without a reload: all is there; a verification; the leader dies; then the page's own node does."""
     pids = cluster.ready()
     leader = cluster.leader()
@@ -283,7 +286,7 @@ def act(visitor: Visitor, button: str, answer: str | re.Pattern[str], fact: str 
 
 @pytest.mark.skipif(not PICTURES, reason="`make pictures` makes the pictures in docs/images")
 @pytest.mark.own_target("pictures")
-def test_pictures_of_the_page(archiving: None, cluster: Cluster, visit: Callable[..., Visitor]) -> None:
+def test_pictures_of_the_page(archiving: None, cluster: Runcluster, visit: Callable[..., Visitor]) -> None:
     desktop = visit(1, viewport={"width": 1280, "height": 900}, color_scheme="light")
     dark = visit(1, viewport={"width": 1280, "height": 900}, color_scheme="dark")
     phone = visit(
@@ -305,5 +308,5 @@ def test_pictures_of_the_page(archiving: None, cluster: Cluster, visit: Callable
     victim = next(node for node in pids if node != 1)
     os.kill(pids[victim], signal.SIGKILL)
     desktop.sees(".raft-warnings", "Unreachable")
-    until(lambda: cluster.get(1, "/node.json"), lambda: "node 1 answers")
+    wait_until("node 1 answers", lambda: cluster.get(1, "/node.json"), 60)
     desktop.page.screenshot(path=IMAGES / "admin-member-away.png", full_page=True)

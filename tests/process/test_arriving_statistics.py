@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .backed_up_site import Site, directory
+from .backed_up_site import RunningStore, directory
 
 FILL = "len(ContentType.objects.using('old').bulk_create(ContentType(app_label=n, model=n) for n in range({})))"
 ANALYZED = "connection.cursor().execute('SELECT CAST(stat AS INTEGER) FROM sqlite_stat1').fetchone()[0]"
@@ -11,7 +11,7 @@ ANALYZED = "connection.cursor().execute('SELECT CAST(stat AS INTEGER) FROM sqlit
 def test_the_statistics_describe_the_rows_that_have_arrived(tmp_path):
     old = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path / "old.sqlite3")}
     settings = f"DATABASES['old'] = {old}\nINSTALLED_APPS += ['django.contrib.contenttypes']\ndel OPTIONS['archive']"
-    with Site(tmp_path, directory(tmp_path / "kept"), settings) as site:
+    with RunningStore(tmp_path, directory(tmp_path / "kept"), settings) as site:
         site("from django.contrib.contenttypes.models import ContentType", "migrate()")
         site("call_command('migrate', database='old', run_syncdb=True, verbosity=0)")
         for rows, line in {

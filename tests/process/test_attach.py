@@ -6,13 +6,13 @@ import contextlib
 import os
 import signal
 import socket
-import subprocess
-import sys
 from functools import partial
 
 import pytest
 
-from .cluster import TESTPROJECT, ClusterNode, RemoteError, node_environment, until_accepted, wait_until
+from tests.support.sites import Output
+
+from .cluster import ClusterNode, RemoteError, until_accepted, wait_until
 from .conftest import NewCluster
 
 
@@ -192,27 +192,15 @@ def test_raft_status_tells_through_the_host_and_by_its_exit_status(new_cluster: 
     """Exit status 0 with a leader in reach, 1 without; asking never hosts."""
     cluster = new_cluster()
 
-    def status(node: ClusterNode) -> subprocess.CompletedProcess[str]:
-        return subprocess.run(
-            [sys.executable, str(TESTPROJECT / "manage.py"), "raft", "status", "--format", "json"],
-            cwd=TESTPROJECT,
-            env=node_environment(node.settings),
-            capture_output=True,
-            text=True,
-            timeout=60,
-            check=False,
-        )
+    def status() -> Output:
+        return cluster[0].manage("raft", "status", "--format", "json", status=None)
 
-    assert status(cluster[0]).returncode == 1
+    assert status().status == 1
     assert not cluster[0].name.exists()
     cluster.start()
 
-    def led() -> subprocess.CompletedProcess[str] | None:
-        told = status(cluster[0])
-        return told if told.returncode == 0 else None
-
-    done = wait_until("a leader in reach", led)
-    assert all(peer in done.stdout for peer in cluster.peers)
+    done = wait_until("a leader in reach", lambda: (told := status()).status == 0 and told)
+    assert all(peer in done for peer in cluster.peers)
     cluster[1].kill()
     cluster[2].kill()
-    wait_until("no leader in reach", lambda: status(cluster[0]).returncode == 1, 30)
+    wait_until("no leader in reach", lambda: status().status == 1, 30)

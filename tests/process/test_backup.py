@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import functools
 import random
-import subprocess
-import sys
+import signal
 import time
 from pathlib import Path
 from typing import Any
@@ -15,34 +14,19 @@ import pytest
 from django_raftsqlite.backups.archived_log import Log
 from django_raftsqlite.backups.keeping import fetch, find_backups
 from django_raftsqlite.backups.places import Folder
+from tests.support.printing import Printing
 
 from .chaos import Chaos
-from .cluster import TESTPROJECT, Cluster, ClusterNode, check_files, node_environment, wait_until
+from .cluster import Cluster, ClusterNode, check_files, wait_until
 from .conftest import NewCluster
 
 MIB = 1024 * 1024
 BALLAST = 8
 
 
-def command(node: ClusterNode, kept: Path, *arguments: str) -> subprocess.Popen[str]:
+def command(node: ClusterNode, kept: Path, *arguments: str) -> Printing:
     """``manage.py raft ...`` beside the process that hosts the node."""
-    return subprocess.Popen(
-        [sys.executable, "manage.py", "raft", *arguments],
-        cwd=TESTPROJECT,
-        env=node_environment(node.settings, {"TESTPROJECT_BACKUPS": str(kept)}),
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-    )
-
-
-def done(process: subprocess.Popen[str], timeout: float = 60.0) -> tuple[int, str]:
-    """Its exit status and what it printed."""
-    try:
-        text = process.communicate(timeout=timeout)[0]
-    finally:
-        process.kill()
-    return process.returncode, text
+    return node.site().start("raft", *arguments, TESTPROJECT_BACKUPS=str(kept))
 
 
 def fill(cluster: Cluster) -> None:
@@ -52,9 +36,9 @@ def fill(cluster: Cluster) -> None:
     cluster.converge()
 
 
-def copying(node: ClusterNode, process: subprocess.Popen[str]) -> bool:
+def copying(node: ClusterNode, process: Printing) -> bool:
     """Whether the command's copy is being made, or was made since the last look."""
-    return any((node.folder / "db.sqlite3.raft").glob("backup-*/copy.sqlite3")) or process.poll() is not None
+    return any((node.folder / "db.sqlite3.raft").glob("backup-*/copy.sqlite3")) or not process.running
 
 
 def rows(node: ClusterNode, query: str) -> list[list[Any]]:
@@ -76,8 +60,8 @@ def test_a_backup_is_complete_or_none_whoever_is_killed_meanwhile(cluster: Clust
         if victim == "host":
             leader.kill()
         else:
-            process.kill()
-        status, text = done(process)
+            process.signal(signal.SIGKILL)
+        status, text = process.wait(), process.output
         outcomes.append((victim, status))
         found = find_backups(Folder(kept))
         complete = [each.manifest for each in found if each.manifest is not None]
@@ -90,8 +74,7 @@ def test_a_backup_is_complete_or_none_whoever_is_killed_meanwhile(cluster: Clust
             leader.start()
         cluster.wait_leader()
         cluster[0].call("sql", query="UPDATE ballast SET id = id WHERE id = 1")
-        status, text = done(command(leader, kept, "backup", str(kept)))
-        assert status == 0, text
+        command(leader, kept, "backup", str(kept)).finish()
     print(outcomes)
     check_files(cluster.nodes)
 
@@ -113,8 +96,7 @@ def test_the_archive_has_every_entry_whichever_leader_is_killed_in_its_upload(
     cluster.start()
     cluster[0].call("open_accounts", number=2)
     begun = wait_until("the archive is begun", lambda: archive(cluster[0]).get("begun"))
-    status, text = done(command(cluster[1], kept, "backup", "--storage", "backups"))
-    assert status == 0, text
+    command(cluster[1], kept, "backup", "--storage", "backups").finish()
     chaos = Chaos(cluster, rng, {"insert": (2, 2, 2)})
     chaos.start()
     for _ in range(3):
@@ -142,8 +124,7 @@ def test_the_archive_has_every_entry_whichever_leader_is_killed_in_its_upload(
     texts = [sorted(node.call("texts")) for node in cluster]
     cluster[0].call("sql", query="DELETE FROM ledger_event")
     arguments = ("restore", "--to-index", str(state["applied_index"]), "--storage", "backups", "--yes")
-    status, text = done(command(cluster[2], kept, *arguments))
-    assert status == 0, text
+    command(cluster[2], kept, *arguments).finish()
     assert cluster.converge()["lineage"] != state["lineage"]
     assert [sorted(node.call("texts")) for node in cluster] == texts
     check_files(cluster.nodes)
@@ -155,8 +136,7 @@ def test_a_restore_is_whole_or_nothing_whoever_is_killed_meanwhile(
 ) -> None:
     """The leader, all nodes, or the command, at a random moment: all members hold the one content or the other."""
     fill(cluster)
-    status, text = done(command(cluster[0], tmp_path, "backup", str(tmp_path / "one")))
-    assert status == 0, text
+    command(cluster[0], tmp_path, "backup", str(tmp_path / "one")).finish()
     outcomes = []
     took = 2.0
     for victim in ("nobody", "leader", "command", "all"):
@@ -171,7 +151,7 @@ def test_a_restore_is_whole_or_nothing_whoever_is_killed_meanwhile(
         if victim != "nobody":
             time.sleep(rng.uniform(0, took))
         if victim == "command":
-            process.kill()
+            process.signal(signal.SIGKILL)
         killed = {"nobody": [], "command": [], "leader": [leader], "all": list(cluster)}[victim]
         for node in killed:
             node.kill()
@@ -179,7 +159,7 @@ def test_a_restore_is_whole_or_nothing_whoever_is_killed_meanwhile(
             node.start(wait=False)
         for node in killed:
             node.wait_open()
-        status, text = done(process, 120)
+        status, text = process.wait(), process.output
         if victim == "nobody":
             took = time.monotonic() - began
         cluster.wait_leader()
@@ -201,6 +181,6 @@ def shipped(leader: ClusterNode, count: int) -> bool:
     return bool(told and (told["archive"]["segments"] >= count or told["role"] != "leader"))
 
 
-def prepared(node: ClusterNode, process: subprocess.Popen[str]) -> bool:
+def prepared(node: ClusterNode, process: Printing) -> bool:
     there = any((node.folder / "db.sqlite3.raft").glob("backup-*/prepared.sqlite3"))
-    return there or process.poll() is not None
+    return there or not process.running

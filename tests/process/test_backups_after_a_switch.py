@@ -3,14 +3,9 @@
 from __future__ import annotations
 
 import json
-import os
 import shutil
-import subprocess
-import sys
 
-from tests.support.deadlines import scaled
-
-from .cluster import ROOT
+from tests.support.sites import Site
 
 SETTINGS = """
 SECRET_KEY, INSTALLED_APPS = "x" * 50, ["django_raftsqlite"]
@@ -41,19 +36,8 @@ BACKED_UP = "wait_until('a second backup', lambda: len([*pathlib.Path('../kept')
 
 
 def run(machine, *lines, status=0):
-    machine.mkdir(exist_ok=True)
-    (machine / "conf.py").write_text(SETTINGS)
-    done = subprocess.run(
-        [sys.executable, "-c", "\n".join([PRELUDE, *lines])],
-        cwd=machine,
-        env={**os.environ, "DJANGO_SETTINGS_MODULE": "conf", "PYTHONPATH": str(ROOT)},
-        capture_output=True,
-        text=True,
-        timeout=scaled(60),
-        check=False,
-    )
-    assert done.returncode == status, done.stdout + done.stderr
-    return done.stdout + done.stderr
+    site = Site(machine, files={"settings.py": SETTINGS})
+    return site.run("-c", "\n".join([PRELUDE, *lines]), status=status).with_stderr
 
 
 def test_a_backup_follows_the_switch_and_until_then_the_error_says_what_to_install(tmp_path):

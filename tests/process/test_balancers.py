@@ -102,7 +102,7 @@ class Member:
         request.wfile.write(f"HTTP/1.1 {status} Told\r\nContent-Length: 0\r\nConnection: close\r\n\r\n".encode())
 
 
-class Site:
+class Balancer:
     """Three members, and the only member of another site, behind a balancer, which listens on ``port``."""
 
     def __init__(self, members: list[Member], blog: Member, port: int, admin: Path | None) -> None:
@@ -180,7 +180,7 @@ def command_of(program: str, folder: Path, here: Callable[[str], str]) -> list[s
 
 
 @pytest.fixture(params=PROGRAMS)
-def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
+def balancer(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Balancer]:
     """Each balancer in turn, with three sound members."""
     program = request.param
     if shutil.which(program, path=f"{os.environ['PATH']}:/usr/sbin") is None:
@@ -197,133 +197,133 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
     for each in ports:
         members.append(Member(each))
         request.addfinalizer(members[-1].stop)
-    balancer = subprocess.Popen(
+    process = subprocess.Popen(
         command_of(program, tmp_path, here), env={**os.environ, "PATH": f"{os.environ['PATH']}:/usr/sbin"}
     )
-    site = Site(members[:3], members[3], port, tmp_path / "admin.sock" if program == "haproxy" else None)
+    balancer = Balancer(members[:3], members[3], port, tmp_path / "admin.sock" if program == "haproxy" else None)
     try:
-        wait_until("the balancer answers", lambda: balancer.poll() is None and _answers(site))
-        yield site
+        wait_until("the balancer answers", lambda: process.poll() is None and _answers(balancer))
+        yield balancer
     finally:
-        balancer.terminate()
-        balancer.wait(20)
+        process.terminate()
+        process.wait(20)
 
 
-def _answers(site: Site) -> bool:
+def _answers(balancer: Balancer) -> bool:
     try:
-        return site.ask() == 200
+        return balancer.ask() == 200
     except OSError:
         return False
 
 
-def is_asked(site: Site, member: Member) -> bool:
+def is_asked(balancer: Balancer, member: Member) -> bool:
     """Whether a member is sent one of a few requests."""
     before = member.served["GET"]
-    return site.asked(3) == {200: 3} and member.served["GET"] > before
+    return balancer.asked(3) == {200: 3} and member.served["GET"] > before
 
 
-def test_requests_go_on_while_members_restart_one_by_one(site: Site) -> None:
-    for member in site.members:
+def test_requests_go_on_while_members_restart_one_by_one(balancer: Balancer) -> None:
+    for member in balancer.members:
         member.stop()
-        assert site.asked(6) == {200: 6}
-        assert site.asked(6, "POST") == {200: 6}
+        assert balancer.asked(6) == {200: 6}
+        assert balancer.asked(6, "POST") == {200: 6}
         member.start()
-        wait_until("it has its share again", partial(is_asked, site, member), every=0.1)
+        wait_until("it has its share again", partial(is_asked, balancer, member), every=0.1)
 
 
-def test_a_member_that_serves_nothing_is_left_alone(site: Site) -> None:
-    site.members[1].state = "suspect"
+def test_a_member_that_serves_nothing_is_left_alone(balancer: Balancer) -> None:
+    balancer.members[1].state = "suspect"
     for _ in range(5):
-        assert site.asked(6) == {200: 6}
-    wait_until("others have the writes, too", lambda: site.asked(6) + site.asked(6, "POST") == {200: 12})
+        assert balancer.asked(6) == {200: 6}
+    wait_until("others have the writes, too", lambda: balancer.asked(6) + balancer.asked(6, "POST") == {200: 12})
 
 
-def test_what_may_have_been_carried_out_is_not_repeated(site: Site) -> None:
-    for member in site.members:
+def test_what_may_have_been_carried_out_is_not_repeated(balancer: Balancer) -> None:
+    for member in balancer.members:
         member.state = "dies"
-    assert site.ask("POST") == 502
-    assert sum(site.served("POST")) == 1
+    assert balancer.ask("POST") == 502
+    assert sum(balancer.served("POST")) == 1
 
 
 @pytest.fixture
-def busy(site: Site) -> Iterator[Member]:
+def busy(balancer: Balancer) -> Iterator[Member]:
     """A member with an open connection, so that the balancer prefers the other two."""
-    before = site.served("GET")
-    with site.websocket():
-        (member,) = (each for each, count in zip(site.members, before, strict=True) if each.served["GET"] > count)
+    before = balancer.served("GET")
+    with balancer.websocket():
+        (member,) = (each for each, count in zip(balancer.members, before, strict=True) if each.served["GET"] > count)
         yield member
 
 
 @pytest.mark.parametrize("fault", ["dies", "suspect"])
 @pytest.mark.parametrize("others", ["sound", "no leader"])
 def test_a_read_that_was_not_answered_is_asked_of_another_member(
-    site: Site, busy: Member, others: str, fault: str
+    balancer: Balancer, busy: Member, others: str, fault: str
 ) -> None:
-    for member in site.members:
+    for member in balancer.members:
         member.state = others
     if others == "no leader":
-        wait_until("no member takes writes", lambda: site.has_noticed(3))
-    next(member for member in site.members if member is not busy).state = fault
-    assert site.asked(12) == {200: 12}
+        wait_until("no member takes writes", lambda: balancer.has_noticed(3))
+    next(member for member in balancer.members if member is not busy).state = fault
+    assert balancer.asked(12) == {200: 12}
 
 
 def test_if_two_members_fail_at_once_reads_fail_at_most_until_a_health_check_notices(
-    site: Site, busy: Member
+    balancer: Balancer, busy: Member
 ) -> None:
     """HAProxy's retry avoids only the server that was asked last, so it can alternate between the two."""
-    for member in site.members:
+    for member in balancer.members:
         if member is not busy:
             member.state = "dies"
 
     def read() -> bool:
-        noticed, before = site.has_noticed(1), sum(site.served("GET"))
-        if (status := site.ask()) != 200:
-            assert (status, noticed, sum(site.served("GET")) - before) == (502, False, 3)
+        noticed, before = balancer.has_noticed(1), sum(balancer.served("GET"))
+        if (status := balancer.ask()) != 200:
+            assert (status, noticed, sum(balancer.served("GET")) - before) == (502, False, 3)
         return noticed
 
     wait_until("a health check notices", read, timeout=10, every=0.1)
-    assert site.asked(6) == {200: 6}
+    assert balancer.asked(6) == {200: 6}
 
 
-def test_without_a_majority_reads_go_on(site: Site) -> None:
-    for member in site.members:
+def test_without_a_majority_reads_go_on(balancer: Balancer) -> None:
+    for member in balancer.members:
         member.state = "no leader"
     for _ in range(10):
-        assert 200 not in site.asked(3, "POST")
-        assert site.asked(6) == {200: 6}
+        assert 200 not in balancer.asked(3, "POST")
+        assert balancer.asked(6) == {200: 6}
 
 
-def test_one_page_with_status_503_leaves_the_others_alone(site: Site) -> None:
+def test_one_page_with_status_503_leaves_the_others_alone(balancer: Balancer) -> None:
     for _ in range(3):
-        assert site.ask(path="/pay") == 503
-        assert site.asked(3) + site.asked(3, "POST") == {200: 6}
+        assert balancer.ask(path="/pay") == 503
+        assert balancer.asked(3) + balancer.asked(3, "POST") == {200: 6}
 
 
-def test_a_static_file_that_only_one_member_has_is_found(site: Site) -> None:
-    for member in site.members:
-        assert {site.ask(path=f"/static/{member.port}.js") for _ in range(6)} == {200}
-    assert site.ask(path="/static/missing.js") == 404
+def test_a_static_file_that_only_one_member_has_is_found(balancer: Balancer) -> None:
+    for member in balancer.members:
+        assert {balancer.ask(path=f"/static/{member.port}.js") for _ in range(6)} == {200}
+    assert balancer.ask(path="/static/missing.js") == 404
 
 
-def test_two_sites_share_the_balancer(site: Site) -> None:
+def test_two_sites_share_the_balancer(balancer: Balancer) -> None:
     for host in ("blog.example.com", "WWW.blog.example.com:80"):
-        assert site.ask("POST", Host=host) == 200
-    assert site.ask("POST") == 200
-    assert (site.blog.served["POST"], sum(site.served("POST"))) == (2, 1)
+        assert balancer.ask("POST", Host=host) == 200
+    assert balancer.ask("POST") == 200
+    assert (balancer.blog.served["POST"], sum(balancer.served("POST"))) == (2, 1)
 
 
-def test_an_upload_above_the_limit_of_its_site_reaches_no_member(site: Site) -> None:
+def test_an_upload_above_the_limit_of_its_site_reaches_no_member(balancer: Balancer) -> None:
     for length in (LIMIT + 1, 3 * 2**30, 2**32 + 1):
-        assert site.ask("POST", **{"Content-Length": str(length)}) == 413
+        assert balancer.ask("POST", **{"Content-Length": str(length)}) == 413
     with suppress(ConnectionError):  # the answer may come while the body is being sent
-        assert site.ask("POST", iter([b"x" * (LIMIT + 1)])) in (411, 413)
-    assert sum(site.served("POST")) == 0
-    assert site.ask("POST", b"x" * LIMIT) == site.ask("POST", iter([b"small"])) == 200
-    assert site.ask("POST", b"x" * (LIMIT + 1), Host="blog.example.com") == 200
+        assert balancer.ask("POST", iter([b"x" * (LIMIT + 1)])) in (411, 413)
+    assert sum(balancer.served("POST")) == 0
+    assert balancer.ask("POST", b"x" * LIMIT) == balancer.ask("POST", iter([b"small"])) == 200
+    assert balancer.ask("POST", b"x" * (LIMIT + 1), Host="blog.example.com") == 200
 
 
-def test_websockets_pass(site: Site) -> None:
-    with site.websocket() as stream:
+def test_websockets_pass(balancer: Balancer) -> None:
+    with balancer.websocket() as stream:
         stream.write(b"hello\n")
         stream.flush()
         assert stream.readline() == b"hello\n"

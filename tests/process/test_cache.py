@@ -21,7 +21,7 @@ ROUNDS = int(os.environ.get("RAFTSQLITE_CACHE_ROUNDS", "100"))
 BOTH = ("default", "cache")
 
 
-class Site:
+class CachingMachines:
     """Three machines. The site's node of the last one has a process of its own, so that a test can pause it."""
 
     def __init__(self, folder: Path, stack: ExitStack) -> None:
@@ -59,9 +59,9 @@ class Site:
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CachingMachines]:
     with ExitStack() as stack:
-        yield Site(tmp_path_factory.mktemp("site"), stack)
+        yield CachingMachines(tmp_path_factory.mktemp("site"), stack)
 
 
 def sees(machine: Client, code: str, expected: Any) -> Callable[[], bool]:
@@ -69,13 +69,13 @@ def sees(machine: Client, code: str, expected: Any) -> Callable[[], bool]:
 
 
 @pytest.mark.parametrize("visitor", range(3))
-def test_a_throttle_of_ten_lets_at_most_eleven_through(site: Site, visitor: int) -> None:
+def test_a_throttle_of_ten_lets_at_most_eleven_through(site: CachingMachines, visitor: int) -> None:
     statuses = [site.machines[number % 3](f"throttled('192.0.2.{visitor}')") for number in range(45)]
     assert set(statuses) == {200, 429}
     assert 10 <= statuses.count(200) <= 11
 
 
-def test_no_miss_after_an_invalidation_stores_the_old_row(site: Site) -> None:
+def test_no_miss_after_an_invalidation_stores_the_old_row(site: CachingMachines) -> None:
     for cents in range(1, ROUNDS + 1):
         writer, reader, third = site.turns(cents)
         burst = "[sql('UPDATE price SET cents = cents') for _ in range(10)]"
@@ -87,7 +87,7 @@ def test_no_miss_after_an_invalidation_stores_the_old_row(site: Site) -> None:
             third.receive()
 
 
-def test_a_machine_whose_site_lags_stores_nothing(site: Site) -> None:
+def test_a_machine_whose_site_lags_stores_nothing(site: CachingMachines) -> None:
     first, _, last = site.machines
     first("sql('UPDATE price SET cents = -1'), cache.delete('price'), price()")
     both = "cache.get('price'), sql('SELECT * FROM price')"  # the two clusters replicate independently
@@ -103,14 +103,14 @@ def test_a_machine_whose_site_lags_stores_nothing(site: Site) -> None:
     wait_until("it stores again", sees(last, "price(), cache.get('price')", (-2, -2)))
 
 
-def test_a_page_with_local_reads_fills_the_cache(site: Site) -> None:
+def test_a_page_with_local_reads_fills_the_cache(site: CachingMachines) -> None:
     first, second, _ = site.machines
     first("sql('UPDATE price SET cents = -8'), cache.delete('price')")
     wait_until("the second machine has a miss", sees(second, "cache.get('price')", None))
     assert second("__import__('django_raftsqlite').reads('local')(price)(), cache.get('price')") == (-8, -8)
 
 
-def test_a_transaction_with_an_older_snapshot_stores_nothing(site: Site) -> None:
+def test_a_transaction_with_an_older_snapshot_stores_nothing(site: CachingMachines) -> None:
     first, second, _ = site.machines
     second("sql('UPDATE price SET cents = -3'), cache.delete('price')")
     assert second("(block := atomic()).__enter__(), sql('SELECT * FROM price')") == (None, [(-3,)])
@@ -123,7 +123,7 @@ def test_a_transaction_with_an_older_snapshot_stores_nothing(site: Site) -> None
     assert second("price()") == -4
 
 
-def test_a_transaction_with_an_older_snapshot_adds_a_key_that_nobody_has(site: Site) -> None:
+def test_a_transaction_with_an_older_snapshot_adds_a_key_that_nobody_has(site: CachingMachines) -> None:
     first, second, _ = site.machines
     second("(block := atomic()).__enter__(), sql('SELECT * FROM price')")
     try:
@@ -134,7 +134,7 @@ def test_a_transaction_with_an_older_snapshot_adds_a_key_that_nobody_has(site: S
         second("block.__exit__(None, None, None)")
 
 
-def test_a_delete_in_a_transaction_is_repeated_after_its_commit(site: Site) -> None:
+def test_a_delete_in_a_transaction_is_repeated_after_its_commit(site: CachingMachines) -> None:
     first, second, _ = site.machines
     first("sql('UPDATE price SET cents = -5'), cache.delete('price'), price()")
     wait_until("the second machine has the price", sees(second, "cache.get('price')", -5))
@@ -146,7 +146,7 @@ def test_a_delete_in_a_transaction_is_repeated_after_its_commit(site: Site) -> N
     assert first("price(), cache.get_many(['own', 'mutex', 'later'])") == (-6, {"own": 1, "mutex": 2, "later": 1})
 
 
-def test_a_delete_is_repeated_although_an_earlier_hook_fails(site: Site) -> None:
+def test_a_delete_is_repeated_although_an_earlier_hook_fails(site: CachingMachines) -> None:
     first, second, _ = site.machines
     first("(block := atomic()).__enter__(), __import__('django').db.connection.on_commit(lambda: 1 / 0)")
     first("cache.delete('hooked')")
@@ -156,7 +156,7 @@ def test_a_delete_is_repeated_although_an_earlier_hook_fails(site: Site) -> None
     wait_until("the old value is gone", sees(second, "cache.get('hooked')", None))
 
 
-def test_a_logout_beside_requests_with_the_old_cookie_brings_no_session_back(site: Site) -> None:
+def test_a_logout_beside_requests_with_the_old_cookie_brings_no_session_back(site: CachingMachines) -> None:
     for number in range(ROUNDS):
         one, other, third = site.turns(number)
         _, cookies = one("visit('login')")
@@ -169,7 +169,9 @@ def test_a_logout_beside_requests_with_the_old_cookie_brings_no_session_back(sit
             assert machine(f"cache.set('newest', 1), visit('who', {cookies!r})[0]") == (None, "nobody"), number
 
 
-def test_a_node_that_has_lost_its_clock_learns_the_time_from_the_others(site: Site, tmp_path: Path) -> None:
+def test_a_node_that_has_lost_its_clock_learns_the_time_from_the_others(
+    site: CachingMachines, tmp_path: Path
+) -> None:
     first, second, _ = site.machines
     first("cache.set('short', 1, 4)")
     wait_until("the second machine has it", sees(second, "cache.get('short')", 1))
@@ -190,7 +192,7 @@ def test_a_node_that_has_lost_its_clock_learns_the_time_from_the_others(site: Si
 
 def test_without_a_leader_a_page_goes_on_and_the_host_makes_up_for_a_worker_that_died(tmp_path: Path) -> None:
     with ExitStack() as stack:
-        site = Site(tmp_path, stack)
+        site = CachingMachines(tmp_path, stack)
         first, worker = site.machines[0], site.start(2, ())
         assert worker("cache.set_many({f'key{number}': 'old' for number in range(21)})") == []
         for machine in site.machines[:2]:
@@ -204,7 +206,7 @@ def test_without_a_leader_a_page_goes_on_and_the_host_makes_up_for_a_worker_that
 
 def test_a_page_goes_on_while_the_other_machines_are_silent_but_still_connected(tmp_path: Path) -> None:
     with ExitStack() as stack:
-        site = Site(tmp_path, stack)
+        site = CachingMachines(tmp_path, stack)
         first, *others = site.machines
         for machine in others:
             machine.process.send_signal(signal.SIGSTOP)

@@ -15,8 +15,8 @@ from tests.support.ports import free_ports
 from tests.support.projects import command
 from tests.support.seeds import choose_seed
 
-from .backed_up_site import ALONE, Site, directory
-from .running import until
+from .backed_up_site import ALONE, RunningStore, directory
+from .cluster import wait_until
 
 CONSUMER = """
 import os, signal, sqlite3, threading
@@ -85,7 +85,7 @@ def test_a_dictionary_that_a_consumer_feeds_equals_the_table(tmp_path, setup):
             "DATABASES['plain'] = {'ENGINE': 'django.db.backends.sqlite3', 'NAME': 'plain.db'}"
         )
         return stack.enter_context(
-            Site(tmp_path / f"{peers.index(peer)}-{host}", directory(tmp_path / "kept"), settings)
+            RunningStore(tmp_path / f"{peers.index(peer)}-{host}", directory(tmp_path / "kept"), settings)
         )
 
     def write_and_compare(during=lambda: None):
@@ -100,7 +100,7 @@ def test_a_dictionary_that_a_consumer_feeds_equals_the_table(tmp_path, setup):
         def dictionary():
             return [row for (row,) in copy.execute("SELECT row FROM dictionary WHERE row NOT NULL ORDER BY key")]
 
-        until(lambda: dictionary() == table != [], lambda: f"these differ: {set(dictionary()) ^ set(table)}")
+        wait_until(lambda: f"these differ: {set(dictionary()) ^ set(table)}", lambda: dictionary() == table != [], 60)
         return copy.execute("DELETE FROM reloads").rowcount > 0
 
     with ThreadPoolExecutor() as pool, ExitStack() as stack:
@@ -155,7 +155,7 @@ def test_the_manuals_commands_work_on_a_site_with_a_key_a_watch_and_several_back
         f"{ALONE}OPTIONS['archive']['key'] = '{tmp_path}/key'\n"
         f"DATABASES['other'] = {{'ENGINE': 'django.db.backends.sqlite3', 'NAME': '{tmp_path}/other'}}"
     )
-    with Site(tmp_path / "site", directory(tmp_path / "kept"), settings) as site:
+    with RunningStore(tmp_path / "site", directory(tmp_path / "kept"), settings) as site:
         site(WRITER, "import os", f"os.chdir('{tmp_path}')", "migrate()", "apply(Watch('Customer'))")
         site("Customer.objects.create(name='Anna')", *FOLLOW)
         site.raft("backup"), site.raft("backup")

@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import json
 import signal
-import subprocess
-import sys
 import urllib.request
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -18,13 +15,12 @@ from django_raftsqlite.management.init.certificates import init_authority, issue
 from tests.support.deploy_files import command_of_image
 from tests.support.ports import free_ports
 from tests.support.printing import Printing
+from tests.support.sites import Site
 
-from .cluster import ROOT, TESTPROJECT
-from .running import until
+from .cluster import ROOT, TESTPROJECT, wait_until
 
 NODES = ("node1", "node2", "node3")
 DEADLINE = 90.0
-PROGRAMS = {"python": [sys.executable]}
 
 
 class Service:
@@ -44,12 +40,13 @@ class Service:
             "0.0.0.0:8000": f"127.0.0.1:{port}",
             "http://localhost:8000": self.url,
         }
-        self._environment = {
+        environment = {
             **{key: self._here(value) for key, value in self._service["environment"].items()},
             "TESTPROJECT_DATA": str(self.data),
             "TESTPROJECT_DEBUG": "0",
             "HOME": str(self.data),
         }
+        self.site = Site(TESTPROJECT, "project.settings", environment=environment, deadline=DEADLINE)
 
     def _here(self, text: str) -> str:
         for there, here in self._instead.items():
@@ -59,28 +56,14 @@ class Service:
     def run(self, command: list[str] | None = None) -> Printing:
         """The image's command, or another one in its place, as ``docker compose exec`` has it."""
         program, *words = command or command_of_image()
-        return Printing(
-            [*PROGRAMS[program], *map(self._here, words)],
-            folder=TESTPROJECT,
-            environment=self._environment,
-            deadline=DEADLINE,
-        )
+        assert program == "python"
+        return self.site.start_python(*map(self._here, words))
 
     def is_healthy(self) -> bool:
         """What its health check says."""
         kind, program, *words = self._service["healthcheck"]["test"]
-        assert kind == "CMD"
-        command = [*PROGRAMS[program], *map(self._here, words)]
-        return subprocess.run(command, capture_output=True, timeout=60, check=False).returncode == 0
-
-
-@pytest.fixture
-def started() -> Iterator[list[Printing]]:
-    """Those in it end with the test."""
-    made: list[Printing] = []
-    yield made
-    for process in reversed(made):
-        process.close()
+        assert (kind, program) == ("CMD", "python")
+        return self.site.run(*map(self._here, words), status=None).status == 0
 
 
 def ask(url: str, body: object = None) -> Any:
@@ -91,7 +74,7 @@ def ask(url: str, body: object = None) -> Any:
 
 @pytest.mark.timeout(300)
 @pytest.mark.soak
-def test_the_services_of_the_compose_file_make_a_site(tmp_path: Path, started: list[Printing]) -> None:
+def test_the_services_of_the_compose_file_make_a_site(tmp_path: Path, request: pytest.FixtureRequest) -> None:
     """Three nodes with certificates, `migrate` once, and web servers that are healthy and have the same."""
     ports = free_ports(len(NODES))
     addresses = {f"{node}:7100": f"127.0.0.1:{port}" for node, port in zip(NODES, ports, strict=True)}
@@ -100,12 +83,12 @@ def test_the_services_of_the_compose_file_make_a_site(tmp_path: Path, started: l
         issue_certificate(tmp_path / "raft", [node, "127.0.0.1"], 1, tmp_path / "raft")
 
     services = [Service(node, tmp_path, addresses) for node in NODES]
-    started += [service.run() for service in services]
-    containers = list(started)
     for service in services:
-        until(service.is_healthy, lambda: f"not healthy: {[container.lines for container in containers]}")
-    started.append(services[0].run(["python", "manage.py", "migrate"]))
-    assert started[-1].wait() == 0, started[-1].lines
+        request.addfinalizer(service.site.close)
+    containers = [service.run() for service in services]
+    for service in services:
+        wait_until(lambda: f"not healthy: {[container.lines for container in containers]}", service.is_healthy, 60)
+    services[0].run(["python", "manage.py", "migrate"]).finish()
 
     assert ask(f"{services[0].url}/api/events/", {"text": "from node1"})["text"] == "from node1"
     assert ask(f"{services[2].url}/api/events/?reads=leader") == {"events": ["from node1"]}

@@ -7,7 +7,7 @@ import pytest
 from tests.support.marks import soak
 from tests.support.postgresql import running_postgresql
 
-from .backed_up_site import Site, directory
+from .backed_up_site import RunningStore, directory
 
 SETTINGS = """
 INSTALLED_APPS += ["django.contrib.contenttypes", "django.contrib.auth", "tests.process.copied"]
@@ -27,7 +27,9 @@ def started(tmp_path_factory):
     folder = tmp_path_factory.mktemp("copy")
     with (
         running_postgresql() as server,
-        Site(folder, directory(folder / "kept"), f"{SETTINGS}DATABASES['pg'] = {server.new_database()}") as site,
+        RunningStore(
+            folder, directory(folder / "kept"), f"{SETTINGS}DATABASES['pg'] = {server.new_database()}"
+        ) as site,
     ):
         for alias in ("default", "pg", "plain", "master", "berlin"):
             site(f"call_command('migrate', database={alias!r}, run_syncdb=True, verbosity=0)")

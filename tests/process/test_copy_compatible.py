@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.postgresql import running_postgresql
 
-from .backed_up_site import Site, directory
+from .backed_up_site import RunningStore, directory
 
 SETTINGS = """
 INSTALLED_APPS += ["django.contrib.contenttypes", "django.contrib.postgres"]
@@ -24,7 +24,9 @@ def site(tmp_path_factory):
     folder = tmp_path_factory.mktemp("compatible")
     with (
         running_postgresql() as server,
-        Site(folder, directory(folder / "kept"), f"DATABASES['pg'] = {server.new_database()}{SETTINGS}") as site,
+        RunningStore(
+            folder, directory(folder / "kept"), f"DATABASES['pg'] = {server.new_database()}{SETTINGS}"
+        ) as site,
     ):
         site("from tests.process.arriving.models import *", "from tests.process.tagged.models import *", "migrate()")
         site("call_command('migrate', database='pg', run_syncdb=True, verbosity=0)", "fill_posts('pg')")

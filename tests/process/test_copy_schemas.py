@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.postgresql import running_postgresql
 
-from .backed_up_site import Site, directory
+from .backed_up_site import RunningStore, directory
 from .cluster import wait_until
 
 psycopg = pytest.importorskip("psycopg")
@@ -37,7 +37,7 @@ def database(server):
 @pytest.fixture(scope="module")
 def started(tmp_path_factory, database):
     folder = tmp_path_factory.mktemp("schemas")
-    with Site(folder, directory(folder / "kept"), f"DATABASES['pg'] = {database}{SETTINGS}") as site:
+    with RunningStore(folder, directory(folder / "kept"), f"DATABASES['pg'] = {database}{SETTINGS}") as site:
         site("from tests.process.arriving.models import *", "from unittest import mock", "migrate()")
         site("from django.test import override_settings", "from django_raftsqlite.copying import engines", "0")
         yield site

@@ -13,7 +13,8 @@ from playwright.sync_api import expect, sync_playwright
 from tests.support.ports import free_range
 
 from .chromium import CHROMIUM, TIMEOUT_MS
-from .running import NODES, TESTPROJECT, Cluster, until
+from .cluster import wait_until
+from .running import NODES, TESTPROJECT, Runcluster
 
 pytestmark = [
     pytest.mark.soak,
@@ -28,7 +29,7 @@ SVG = b"""<svg xmlns="http://www.w3.org/2000/svg" width="77" height="33"><script
 def demo(tmp_path):
     arguments = ["--settings", "demo.settings", "--dir", str(tmp_path), "--noreload", "--no-restart"]
     seed = ["--run", "migrate", "--run", "seed --orders 3"]
-    cluster = Cluster(TESTPROJECT, free_range(4 * NODES), *arguments, *seed)
+    cluster = Runcluster(TESTPROJECT, free_range(4 * NODES), *arguments, *seed)
     try:
         cluster.wait_for(r"\| ready: ")
         yield cluster
@@ -76,7 +77,7 @@ def test_pictures_orders_tasks_and_the_cache_are_shared_and_outlive_the_leader(d
     visitor = visit(second, "/")
     visitor.wait_for_function("document.querySelector('img').naturalWidth == 77")
     source = visitor.locator("img").first.get_attribute("src")
-    until(lambda: counted(buyer) == counted(visitor), lambda: "each node counts the bestsellers itself")
+    wait_until("each node counts the bestsellers itself", lambda: counted(buyer) == counted(visitor), 60)
     visitor.goto(source)
     assert visitor.evaluate("[window.ran, window.origin]") == [None, "null"]
 
@@ -100,5 +101,5 @@ def test_pictures_orders_tasks_and_the_cache_are_shared_and_outlive_the_leader(d
         buyer.goto("/")
         return buyer.locator("#low small").inner_text()
 
-    until(lambda: "update of" in followed() and demo.raft_address(leader) not in followed(), followed)
+    wait_until(followed, lambda: "update of" in followed() and demo.raft_address(leader) not in followed(), 60)
     assert not [line for line in demo.lines if "Traceback" in line]

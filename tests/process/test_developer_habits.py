@@ -15,6 +15,7 @@ from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.node.process import ProcessNode
 from tests.support.forks import fork
 from tests.support.nodes import InProcessNodes, eventually, write
+from tests.support.sites import Site
 
 MANAGE = """
 import os, sys
@@ -45,12 +46,9 @@ class Second(First):
 
 @pytest.fixture
 def site(tmp_path: Path) -> Path:
-    site = tmp_path / "my site"
-    (site / "shop/migrations").mkdir(parents=True)
     empty = dict.fromkeys(["shop/__init__.py", "shop/migrations/__init__.py"], "")
-    for name, text in {"manage.py": MANAGE, "settings.py": SETTINGS, "shop/tests.py": TESTS, **empty}.items():
-        (site / name).write_text(text)
-    return site
+    files = {"manage.py": MANAGE, "settings.py": SETTINGS, "shop/tests.py": TESTS, **empty}
+    return Site(tmp_path / "my site", files=files).folder
 
 
 def sh(site: Path, line: str, *prefix: str) -> str:

@@ -16,7 +16,7 @@ from tests.support.history import check_lists, report
 from tests.support.marks import soak
 from tests.support.nodes import eventually
 
-from .backed_up_site import ALONE, Site, directory, readable
+from .backed_up_site import ALONE, RunningStore, directory, readable
 from .chaos import Chaos
 from .cluster import Cluster, ClusterNode, RemoteError, check_files, until_accepted, wait_until
 from .conftest import NewCluster
@@ -224,7 +224,7 @@ def test_a_full_storage_gets_no_plain_rows_and_its_cut_files_do_not_count_as_los
     (tmp_path / "key").write_text(new_key())
     disk, settings = SmallDisk(tmp_path / "kept"), f"{ALONE}OPTIONS['archive']['key'] = '{tmp_path}/key'"
     try:
-        with Site(tmp_path / "site", directory(disk.folder), settings) as site:
+        with RunningStore(tmp_path / "site", directory(disk.folder), settings) as site:
             site("migrate()")
             site.raft("backup")
             disk.fill()

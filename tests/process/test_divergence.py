@@ -15,36 +15,24 @@ from typing import Any
 import pytest
 
 from django_raftsqlite.node.integrity.note import NAME
+from tests.support.sites import Output
 
 from .chaos import Chaos
-from .cluster import ROOT, TESTPROJECT, ClusterNode, RemoteError, node_environment, wait_until
+from .cluster import ClusterNode, RemoteError, wait_until
 from .conftest import NewCluster
 
 PLAIN_SQLITE = pytest.mark.setups("sqlite")
 """For statements that other programs cannot run on a table whose index needs the function of "collation"."""
 
 
-def raft(node: ClusterNode, *arguments: str) -> subprocess.CompletedProcess[str]:
-    """``manage.py raft`` beside a node's processes."""
-    return subprocess.run(
-        [sys.executable, str(TESTPROJECT / "manage.py"), "raft", *arguments],
-        cwd=ROOT,
-        env=node_environment(node.settings),
-        capture_output=True,
-        text=True,
-        timeout=120,
-        check=False,
-    )
-
-
-def verified(node: ClusterNode) -> subprocess.CompletedProcess[str]:
+def verified(node: ClusterNode) -> Output:
     """A verification which all members answered."""
 
-    def complete() -> subprocess.CompletedProcess[str] | None:
-        done = raft(node, "verify")
-        return None if done.returncode == 2 else done  # one was out of reach for a moment
+    def complete() -> list[Output]:
+        done = node.manage("raft", "verify", status=None)
+        return [] if done.status == 2 else [done]  # one was out of reach for a moment
 
-    return wait_until("all members answer", complete, 90)
+    return wait_until("all members answer", complete, 90)[0]
 
 
 def sqlite(path: Path, sql: str) -> None:
@@ -107,16 +95,16 @@ def test_a_damaged_byte_is_found_by_raft_verify_and_heals_while_the_others_write
     other = next(node for node in cluster if node is not victim)
     began = time.monotonic()
     found = verified(other)
-    print(f"verified in {time.monotonic() - began:.1f} s:", found.stdout)
-    assert found.returncode == 1, found.stdout + found.stderr
-    lines = {line.split()[0]: line for line in found.stdout.splitlines() if line}
+    print(f"verified in {time.monotonic() - began:.1f} s:", found)
+    assert found.status == 1, found.with_stderr
+    lines = {line.split()[0]: line for line in found.splitlines() if line}
     assert "DIFFERENT" in lines[victim.address]
     assert all("equal" in lines[node.address] for node in cluster if node is not victim)
     wait_until("it was suspect", lambda: "is suspect" in victim.log.read_text())
     wait_sound(victim)
     print(f"healed {time.monotonic() - began:.1f} s after the command began")
     again = verified(victim)
-    assert again.returncode == 0, again.stdout + again.stderr
+    assert again.status == 0, again.with_stderr
     chaos.stop()
     cluster.converge()
     record = chaos.record()
@@ -124,7 +112,7 @@ def test_a_damaged_byte_is_found_by_raft_verify_and_heals_while_the_others_write
     for node in cluster:
         assert node.call("count", text="a row that will be damaged") == 1
         record.check_rows("insert", [text for text in node.call("texts") if "damaged" not in text])
-    assert verified(other).returncode == 0
+    assert verified(other).status == 0
 
 
 @pytest.mark.timeout(180)
@@ -194,7 +182,7 @@ def test_a_node_that_is_killed_while_it_heals_heals_after_its_next_start(
         wait_sound(victim)
         cluster.converge()
         assert victim.call("count", text="x" * 15_000) == 20
-        assert verified(victim).returncode == 0
+        assert verified(victim).status == 0
 
 
 @pytest.mark.timeout(120)

@@ -17,7 +17,7 @@ from tests.support.nodes import eventually
 from tests.support.object_stores import s3
 from tests.support.pages import DOCS, blocks, commands
 
-from .backed_up_site import ALONE, Site, directory, readable
+from .backed_up_site import ALONE, RunningStore, directory, readable
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -28,7 +28,7 @@ BOTH = {name: f"of {name}" for name in ("MARKER-1", "MARKER-2")}
 
 def site(folder, name, more="", storage=None):
     option = f"OPTIONS['archive']['key'] = {str(folder / KEY)!r}\n"
-    return Site(folder / name, storage or directory(folder / "kept"), option + more)
+    return RunningStore(folder / name, storage or directory(folder / "kept"), option + more)
 
 
 def fill(running):
@@ -135,7 +135,7 @@ def test_a_new_site_without_the_key_stores_nothing_plain(left, left_over):
     for pattern in gone.get(left_over, ["default/key-*", "default/*.age*", "default/log/*/*/*"]):
         for path in (left / "kept/raftsqlite").glob(pattern):
             path.unlink()
-    with Site(left / "new", directory(left / "kept"), ALONE) as new:
+    with RunningStore(left / "new", directory(left / "kept"), ALONE) as new:
         assert "--stop-encrypting" in new.raft(f"restore --key {left / KEY}", status=1)
         new("migrate()", "Customer.objects.create(name='MARKER')")
         assert "--stop-encrypting" in new.raft("backup", status=1)
@@ -144,7 +144,7 @@ def test_a_new_site_without_the_key_stores_nothing_plain(left, left_over):
 
 
 def test_encrypted_rows_are_not_restored_into_a_site_with_another_plain_storage(left):
-    with Site(left / "new", directory(left / "elsewhere")) as new:
+    with RunningStore(left / "new", directory(left / "elsewhere")) as new:
         restore = f"restore {left / 'kept'} --key {left / KEY}"
         assert OPTION in new.raft(restore, status=1)
         new.raft("backup --stop-encrypting")
@@ -179,13 +179,13 @@ def test_only_the_command_turns_encryption_off_and_a_key_turns_it_on_again(tmp_p
     with site(tmp_path, "site") as running:
         fill(running)
         assert "first remove" in running.raft("backup --stop-encrypting", status=1)
-    with Site(tmp_path / "site", directory(tmp_path / "elsewhere")) as running:  # only the node remembers
+    with RunningStore(tmp_path / "site", directory(tmp_path / "elsewhere")) as running:  # only the node remembers
         running("order('MARKER-3', 'c.jpg')")
         assert "--stop-encrypting" in problem(running)
         for place in ("", tmp_path, "file.sqlite3"):
             assert "--stop-encrypting" in running.raft(f"backup {place}", status=1)
     assert not readable(tmp_path / "elsewhere", b"MARKER")
-    with Site(tmp_path / "site", directory(tmp_path / "kept")) as running:
+    with RunningStore(tmp_path / "site", directory(tmp_path / "kept")) as running:
         running.raft("backup --stop-encrypting")
         running("order('MARKER-4', 'd.jpg')", "archived()")
         running.raft("backup file.sqlite3")
@@ -195,7 +195,7 @@ def test_only_the_command_turns_encryption_off_and_a_key_turns_it_on_again(tmp_p
     with site(tmp_path, "site") as running:
         running("order('MARKER-5', 'e.jpg')", "archived()")
         running.raft("drill")
-    with Site(tmp_path / "new", directory(tmp_path / "kept")) as new:
+    with RunningStore(tmp_path / "new", directory(tmp_path / "kept")) as new:
         new.raft(f"restore --key {tmp_path / KEY}", status=1)
     assert not readable(tmp_path / "kept", b"MARKER-5")
 
@@ -205,7 +205,7 @@ def test_a_database_without_an_archive_remembers_the_key_too(tmp_path):
     unarchived, backup = "DATABASES['files']['OPTIONS']['archive'] = False", f"backup --database files {tmp_path}"
     with site(tmp_path, "site", unarchived) as running:
         running("migrate()", "order('MARKER', 'a.jpg')")
-    with Site(tmp_path / "site", directory(tmp_path / "kept"), unarchived) as running:
+    with RunningStore(tmp_path / "site", directory(tmp_path / "kept"), unarchived) as running:
         assert "--stop-encrypting" in running.raft(backup, status=1)
         running.raft("backup --stop-encrypting")
         running.raft(backup)
@@ -216,13 +216,15 @@ def test_a_process_without_the_archives_settings_follows_its_node(tmp_path):
     (tmp_path / TURNED_OFF).touch()  # before the site encrypted again
     with site(tmp_path, "site", ALONE) as running:
         running("migrate()")
-        with Site(tmp_path / "site", directory(tmp_path / "kept"), f"{ALONE}del OPTIONS['archive']") as cron:
+        with RunningStore(tmp_path / "site", directory(tmp_path / "kept"), f"{ALONE}del OPTIONS['archive']") as cron:
             assert OPTION in cron.raft(f"backup {tmp_path}", status=1)
             assert "first remove" in cron.raft("backup --storage backups --stop-encrypting", status=1)
 
 
 def test_a_new_site_stores_nothing_plain_beside_its_encrypted_storage_and_the_advice_helps(left):
-    with Site(left / "new", directory(left / "kept"), f"{ALONE}STORAGES['b'] = {directory(left / 'b')}") as new:
+    with RunningStore(
+        left / "new", directory(left / "kept"), f"{ALONE}STORAGES['b'] = {directory(left / 'b')}"
+    ) as new:
         new("migrate()")
         for place in ("--storage b", left / "kept"):
             assert "--stop-encrypting`, with the same DEST" in new.raft(f"backup {place}", status=1)
@@ -233,11 +235,11 @@ def test_a_new_site_stores_nothing_plain_beside_its_encrypted_storage_and_the_ad
 def test_raft_init_turns_encryption_on_but_cannot_turn_it_off(tmp_path):
     def deployed(option):
         """Return the site with the archive that raft init gives its machine, whose /etc is the folder itself."""
-        with Site(tmp_path / "laptop", storage, project) as laptop:
+        with RunningStore(tmp_path / "laptop", storage, project) as laptop:
             laptop.raft(f"init 127.0.0.1 --name shop --archive backups --dir {tmp_path}/machines {option}")
         text = (tmp_path / "machines/127.0.0.1/member.env").read_text().replace("/etc/shop", f"{tmp_path}/machines")
         archive = json.loads(re.search("RAFTSQLITE_DEFAULT='(.*)'", text)[1])["OPTIONS"]["archive"]
-        return Site(tmp_path / "site", storage, f"{ALONE}OPTIONS['archive'] |= {archive}")
+        return RunningStore(tmp_path / "site", storage, f"{ALONE}OPTIONS['archive'] |= {archive}")
 
     storage = directory(tmp_path / "kept")
     project = f"{ALONE}del OPTIONS['archive']; ROOT_URLCONF, WSGI_APPLICATION = 'conf', 'wsgi.app'; urlpatterns = []"
@@ -310,7 +312,7 @@ def test_a_laptop_needs_the_key_to_read_but_not_to_list(left):
 
 
 def test_plain_backups_and_those_of_two_keys_work_together(tmp_path):
-    with Site(tmp_path / "site", directory(tmp_path / "kept")) as running:
+    with RunningStore(tmp_path / "site", directory(tmp_path / "kept")) as running:
         between = fill(running)
     plain, key = with_marker(tmp_path), tmp_path / KEY
     assert len(plain) >= 4
@@ -346,7 +348,7 @@ def test_a_site_is_rebuilt_from_an_object_store(left):
         with site(left, "new", storage=storage) as new:
             new.raft("restore")
             assert new("photos()") == BOTH
-        with Site(
+        with RunningStore(
             left / "third", storage, f"{ALONE}DATABASES['b'] = DATABASES['default'] | {{'NAME': 'b'}}"
         ) as third:
             assert "--stop-encrypting" in third.raft(f"restore --key {left / KEY}", status=1)

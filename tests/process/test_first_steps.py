@@ -6,13 +6,10 @@ run with one worker and without the reloader.
 
 from __future__ import annotations
 
-import os
 import shutil
 import signal
-import subprocess
-import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from itertools import permutations
 from pathlib import Path
 from urllib.error import HTTPError
@@ -24,16 +21,15 @@ from tests.support.pages import commands, setups
 from tests.support.ports import free_ports, free_range
 from tests.support.printing import Printing
 from tests.support.projects import block
+from tests.support.sites import Site
 
-from .cluster import ROOT, wait_until
+from .cluster import wait_until
 
 pytestmark = pytest.mark.timeout(400)
 
 TIMEOUT_SECONDS = 120.0
 QUICKSTART = {words[2]: words[1:] for words in commands("quickstart.md") if words[1] == "manage.py"}
 ENVIRONMENT = {
-    "PYTHONPATH": str(ROOT),
-    "DJANGO_SETTINGS_MODULE": "site1.settings",
     "RAFTSQLITE_DEFAULT": '{"OPTIONS": {"timeout": 60}}',
     **dict(words[1].split("=") for words in commands("quickstart.md") if words[0] == "export"),
 }
@@ -47,26 +43,19 @@ urlpatterns += [path("name/<name>", lambda request, name: HttpResponse(User.obje
 """
 
 
-def run(folder: Path, *words: str) -> None:
-    subprocess.run(
-        [sys.executable, *words], cwd=folder, env=os.environ | ENVIRONMENT, timeout=TIMEOUT_SECONDS, check=True
-    )
+def site_in(folder: Path) -> Site:
+    return Site(folder, "site1.settings", environment=ENVIRONMENT, deadline=TIMEOUT_SECONDS)
 
 
 @contextmanager
-def running(site: Path, *words: str) -> Iterator[Printing]:
+def running(site: Site, *words: str) -> Iterator[Printing]:
     """Run a server; all its processes end with the block."""
-    environment = ENVIRONMENT | {"HOME": str(site)}
-    server = Printing(
-        [sys.executable, *words], folder=site, environment=environment, deadline=TIMEOUT_SECONDS, own_session=True
-    )
+    server = site.start_python(*words, own_session=True, HOME=str(site.folder))
     try:
         yield server
     finally:
-        with suppress(ProcessLookupError):
-            os.killpg(server.pid, signal.SIGKILL)
-        server.close()
-        print(*server.lines, sep="\n")
+        server.kill_group()
+        print(server.output)
 
 
 def wait_for_the_user(port: int) -> None:
@@ -83,28 +72,27 @@ def wait_for_the_user(port: int) -> None:
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def site(tmp_path_factory: pytest.TempPathFactory) -> Site:
     """The project of "One node", with a page that lists its users."""
     folder = tmp_path_factory.mktemp("quickstart")
     (start,) = (words[1:] for words in commands("quickstart.md") if words[0].endswith("django-admin"))
-    run(folder, "-m", "django", *start)
-    site = folder / "site1"
+    site_in(folder).run("-m", "django", *start)
+    site = site_in(folder / "site1")
     settings, _ = setups("quickstart.md")
-    for name, text in (("settings.py", settings), ("urls.py", URLS)):
-        with (site / "site1" / name).open("a") as file:
-            file.write(text)
-    (site / "gunicorn.conf.py").write_text(block("processes.md", "post_fork"))
-    run(site, *QUICKSTART["migrate"])
-    run(site, *QUICKSTART["createsuperuser"], "--noinput", "--username", "admin", "--email", "admin@example.com")
+    site.append("site1/settings.py", settings)
+    site.append("site1/urls.py", URLS)
+    site.write({"gunicorn.conf.py": block("processes.md", "post_fork")})
+    site.run(*QUICKSTART["migrate"])
+    site.run(*QUICKSTART["createsuperuser"], "--noinput", "--username", "admin", "--email", "admin@example.com")
     return site
 
 
-def test_one_node_serves_and_a_cron_job_attaches(site: Path) -> None:
+def test_one_node_serves_and_a_cron_job_attaches(site: Site) -> None:
     (port,) = free_ports(1)
     (job,) = (words for words in commands("processes.md") if words[0].startswith("*"))
     with running(site, *QUICKSTART["runserver"], "--noreload", str(port)):
         wait_for_the_user(port)
-        run(site, "manage.py", *job[job.index("/usr/local/bin/shop-manage") + 1 :])
+        site.manage(*job[job.index("/usr/local/bin/shop-manage") + 1 :])
 
 
 def get(port: int, path: str) -> str:
@@ -114,11 +102,10 @@ def get(port: int, path: str) -> str:
 
 @pytest.mark.parametrize("setup", setups("quickstart.md"), ids=["postgresql", "sqlite"])
 def test_on_three_nodes_a_visitor_without_cookies_reads_each_write_at_once(
-    site: Path, tmp_path: Path, setup: str
+    site: Site, tmp_path: Path, setup: str
 ) -> None:
-    site = Path(shutil.copytree(site, tmp_path / "site1", ignore=shutil.ignore_patterns("db.sqlite3*")))
-    settings = site / "site1" / "settings.py"
-    settings.write_text(settings.read_text().removesuffix(setups("quickstart.md")[0]) + setup)
+    site = site_in(shutil.copytree(site.folder, tmp_path / "site1", ignore=shutil.ignore_patterns("db.sqlite3*")))
+    site.edit("site1/settings.py", setups("quickstart.md")[0], setup)
     first = free_range(6)
     with running(
         site, *QUICKSTART["runcluster"], "--noreload", "--port", str(first), "--raft-port", str(first + 3)
@@ -137,7 +124,7 @@ def test_on_three_nodes_a_visitor_without_cookies_reads_each_write_at_once(
     [words for words in commands("processes.md") if words[0] in {"gunicorn", "uvicorn"} and "gevent" not in words],
     ids=" ".join,
 )
-def test_a_web_server_serves(site: Path, words: list[str]) -> None:
+def test_a_web_server_serves(site: Site, words: list[str]) -> None:
     (port,) = free_ports(1)
     address = ["--bind", f"127.0.0.1:{port}"] if words[0] == "gunicorn" else ["--port", str(port)]
     with running(site, "-m", *(word.replace("project", "site1") for word in words), *address, "--workers", "1"):

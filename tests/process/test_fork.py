@@ -6,14 +6,13 @@ import contextlib
 import os
 import signal
 import subprocess
-import sys
 from collections.abc import Iterator
 
 import pytest
 
 from tests.support.marks import soak
 
-from .cluster import ROOT, ClusterNode, node_environment, wait_until
+from .cluster import ROOT, ClusterNode, wait_until
 from .conftest import NewCluster
 
 HOST_AND_GUEST = pytest.mark.parametrize("role", ["hosts", "is attached"])
@@ -28,24 +27,13 @@ def node(new_cluster: NewCluster) -> ClusterNode:
 @contextlib.contextmanager
 def program(node: ClusterNode, *arguments: str) -> Iterator[subprocess.Popen[str]]:
     """A program of ``tests.process.forking``; it and its children are killed at the end of the block."""
-    process = subprocess.Popen(
-        [sys.executable, "-X", "faulthandler", "-m", "tests.process.forking", *arguments],
-        cwd=ROOT,
-        env=node_environment(node.settings),
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-        start_new_session=True,
-    )
+    words = "-X", "faulthandler", "-m", "tests.process.forking", *arguments
+    process = node.site(folder=ROOT).open_pipes(*words, stderr=subprocess.PIPE, start_new_session=True)
     try:
         yield process
     finally:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
-        for stream in (process.stdout, process.stderr):
-            assert stream is not None
-            stream.close()
-        process.wait()
 
 
 def run(node: ClusterNode, name: str) -> None:

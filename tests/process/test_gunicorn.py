@@ -34,7 +34,6 @@ def serve(request: pytest.FixtureRequest) -> Iterator[Serve]:
     yield start
     for server in made:
         server.destroy()
-        print(server.tail())
 
 
 def host_of(node: ClusterNode) -> int | None:
@@ -44,7 +43,7 @@ def host_of(node: ClusterNode) -> int | None:
 
 def booted(server: Server) -> int:
     """How many workers have started so far."""
-    return server.log.read_text().count("Booting")
+    return server.process.output.count("Booting")
 
 
 @pytest.mark.timeout(600)
@@ -164,7 +163,7 @@ def test_a_worker_that_is_aborted_in_a_transaction_leaves_nothing_locked(node: C
             wait_until("the others go on", lambda before=before: clients.done() > before + 20)
     finally:
         clients.stop()
-    assert server.log.read_text().count("WORKER TIMEOUT") == 3
+    assert server.process.output.count("WORKER TIMEOUT") == 3
     server.stop()
     worker = node.start()
     clients.check(worker)

@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import json
-import os
+import signal
 import socket
-import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import closing
 from http.client import HTTPConnection
-from pathlib import Path
 
 import pytest
 
 from tests.process.cluster import wait_until
 from tests.support.http_server import TIMEOUT
 from tests.support.ports import free_range
+from tests.support.printing import Printing
+from tests.support.sites import Site
 
 SETTINGS = """
 SECRET_KEY = "x" * 50
@@ -38,20 +38,17 @@ DELETE = b"DELETE FROM city WHERE id = 2"
 
 
 @pytest.fixture(scope="module", params=SERVERS)
-def served(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[int, Path]]:
-    """The port of a server, and the path of its log."""
+def served(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[tuple[int, Printing]]:
+    """The port of a server, and its process."""
     folder, port = tmp_path_factory.mktemp(request.param), free_range(1)
-    (folder / "settings.py").write_text(SETTINGS % str(folder / "db.sqlite3"))
-    (folder / "users.json").write_text('[{"username": "*", "perms": ["all"]}]')
-    command = [sys.executable, "-m", *SERVERS[request.param].format(port=port, python=sys.executable).split()]
-    environment = {**os.environ, "DJANGO_SETTINGS_MODULE": "settings"}
-    log = folder / "log"
-    with log.open("wb") as file, subprocess.Popen(command, cwd=folder, env=environment, stderr=file) as server:
-        try:
-            wait_until("the server listens", lambda: listens(port))
-            yield port, log
-        finally:
-            server.terminate()
+    users = '[{"username": "*", "perms": ["all"]}]'
+    with Site(folder, files={"settings.py": SETTINGS % str(folder / "db.sqlite3"), "users.json": users}) as site:
+        server = site.start_python("-m", *SERVERS[request.param].format(port=port, python=sys.executable).split())
+        wait_until("the server listens", lambda: listens(port))
+        yield port, server
+        server.end(signal.SIGTERM)
 
 
 def listens(port: int) -> bool:
@@ -76,7 +73,7 @@ def ask(port: int, method: str, path: str, body: object = None) -> tuple[int, by
         ("Transfer-Encoding: chunked", b"1d\r\n" + DELETE[:16]),
     ],
 )
-def test_a_request_that_is_cut_off_changes_nothing(served: tuple[int, Path], framing: str, sent: bytes) -> None:
+def test_a_request_that_is_cut_off_changes_nothing(served: tuple[int, Printing], framing: str, sent: bytes) -> None:
     port, _ = served
     ask(port, "POST", "/db/execute", "CREATE TABLE IF NOT EXISTS city(id PRIMARY KEY); REPLACE INTO city VALUES(1)")
     ask(port, "PUT", "/keys/services/search", "old")
@@ -90,27 +87,27 @@ def test_a_request_that_is_cut_off_changes_nothing(served: tuple[int, Path], fra
     assert ask(port, "GET", "/keys/services/search") == (200, b"old")
 
 
-def test_a_body_in_chunks_arrives_whole(served: tuple[int, Path]) -> None:
+def test_a_body_in_chunks_arrives_whole(served: tuple[int, Printing]) -> None:
     port, _ = served
     assert ask(port, "PUT", "/keys/services/mail", iter([b"10.0.0", b".7:25"]))[0] == 204
     assert ask(port, "GET", "/keys/services/mail") == (200, b"10.0.0.7:25")
 
 
-def test_a_backup_is_streamed(served: tuple[int, Path]) -> None:
+def test_a_backup_is_streamed(served: tuple[int, Printing]) -> None:
     """Django warns when it has to read a response into memory for an ASGI server."""
-    port, log = served
+    port, server = served
     status, body = ask(port, "GET", "/db/backup")
     assert status == 200 and body.startswith(b"SQLite format 3")
-    assert "must consume synchronous iterators" not in log.read_text()
+    assert "must consume synchronous iterators" not in server.output
 
 
-def test_the_charset_of_the_body_does_not_apply_to_the_address(served: tuple[int, Path]) -> None:
+def test_the_charset_of_the_body_does_not_apply_to_the_address(served: tuple[int, Printing]) -> None:
     with closing(HTTPConnection("127.0.0.1", served[0], timeout=TIMEOUT)) as connection:
         connection.request("GET", "/db/query?q=SELECT+'%C3%AB'", headers={"Content-Type": "text/plain; charset=l1"})
         assert json.load(connection.getresponse())["results"][0]["values"] == [["ë"]]
 
 
-def test_a_statement_and_a_result_of_megabytes_arrive(served: tuple[int, Path]) -> None:
+def test_a_statement_and_a_result_of_megabytes_arrive(served: tuple[int, Printing]) -> None:
     text = "x" * 2_000_000
     status, body = ask(served[0], "POST", "/db/query", f"SELECT '{text}' AS text")
     assert (status, json.loads(body)["results"][0]["values"] == [[text]]) == (200, True)

@@ -7,7 +7,6 @@ import random
 import signal
 import time
 from collections import Counter
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -17,7 +16,7 @@ from tests.support.printing import Printing
 
 from .cluster import Cluster, ClusterNode, check_files, wait_until
 from .conftest import NewCluster
-from .job_workers import DEADLINE, SOAK, Processes, numbers
+from .job_workers import DEADLINE, SOAK, numbers, queue_site
 
 pytest.importorskip("django_tasks_db")
 
@@ -28,35 +27,30 @@ LEASE = 3
 STATUSES = "SELECT status, count(*) FROM django_tasks_database_dbtaskresult GROUP BY status"
 
 
-@pytest.fixture
-def processes() -> Iterator[Processes]:
-    made = Processes()
-    yield made
-    made.close()
+def start(node: ClusterNode, *words: str) -> Printing:
+    return queue_site(node).start(*words, own_session=True)
 
 
 @pytest.fixture
-def cluster(request: pytest.FixtureRequest, new_cluster: NewCluster, processes: Processes) -> Cluster:
+def cluster(request: pytest.FixtureRequest, new_cluster: NewCluster) -> Cluster:
     """Nodes with the tables of the queue. Nobody waits or is idle for so long, however busy the machine is."""
     cluster = new_cluster(getattr(request, "param", 3), timeout=60, lease_timeout=60, election_timeout=3)
     cluster.start(migrate=False)
-    processes.run(cluster[0], "django", "migrate", "--run-syncdb", "--verbosity=0", "django_tasks_database")
+    queue_site(cluster[0]).manage("migrate", "--run-syncdb", "--verbosity=0", "django_tasks_database")
     cluster.converge()
     return cluster
 
 
 @pytest.mark.soak
-def test_each_task_runs_once_and_every_worker_goes_on(cluster: Cluster, processes: Processes, tmp_path: Path) -> None:
+def test_each_task_runs_once_and_every_worker_goes_on(cluster: Cluster, tmp_path: Path) -> None:
     place = tmp_path / "done"
     workers = [
-        processes.start(node, "django", "db_worker", "--interval=0.05", "--no-startup-delay")
-        for node in cluster
-        for _ in range(WORKERS)
+        start(node, "db_worker", "--interval=0.05", "--no-startup-delay") for node in cluster for _ in range(WORKERS)
     ]
     for worker in workers:
         worker.wait_for("Starting worker")
     code = f"from tests.process.jobs import enqueue; enqueue({TASKS}, {str(place)!r})"
-    processes.run(cluster[1], "django", "shell", "--command", code)
+    queue_site(cluster[1]).shell(code)
     wait_until("all tasks have run", lambda: len(numbers(place)) >= TASKS, DEADLINE)
     assert [worker.end(signal.SIGTERM) for worker in workers] == [0] * len(workers), cluster.tails()
     print(Counter(sum("state=SUCCESSFUL" in line for line in worker.lines) for worker in workers))
@@ -67,21 +61,21 @@ def test_each_task_runs_once_and_every_worker_goes_on(cluster: Cluster, processe
 
 
 @pytest.mark.parametrize("cluster", [1], indirect=True)
-def test_a_task_whose_worker_was_killed_runs_again(cluster: Cluster, processes: Processes, tmp_path: Path) -> None:
+def test_a_task_whose_worker_was_killed_runs_again(cluster: Cluster, tmp_path: Path) -> None:
     """Finished tasks do not, and a task that misbehaves fails without taking its worker down."""
     place = tmp_path / "done"
-    worker = "django", "raft", "worker", "--lease=2"
+    worker = "raft", "worker", "--lease=2"
     code = (
         "from tests.process.jobs import *; "
         "leave.enqueue(); return_nan.enqueue(); raise_surrogate.enqueue(); leave_transaction_open.enqueue(); "
         f"enqueue(5, {str(place)!r}); note_twice.enqueue(9, {str(place)!r}, 3600)"
     )
-    processes.run(cluster[0], "django", "shell", "--command", code)
-    processes.run(cluster[0], *worker, "--batch", "--queue=mail")
+    queue_site(cluster[0]).shell(code)
+    queue_site(cluster[0]).manage(*worker, "--batch", "--queue=mail")
     assert not numbers(place)
-    first = processes.start(cluster[0], *worker)
+    first = start(cluster[0], *worker)
     wait_until("the last task has begun", lambda: 9 in numbers(place), DEADLINE)
-    second = processes.start(cluster[0], *worker)
+    second = start(cluster[0], *worker)
     first.end(signal.SIGKILL)
     wait_until("it has begun again", lambda: numbers(place).count(9) == 2, DEADLINE)
     second.end(signal.SIGKILL)
@@ -91,27 +85,23 @@ def test_a_task_whose_worker_was_killed_runs_again(cluster: Cluster, processes: 
 
 
 @pytest.mark.parametrize("cluster", [1], indirect=True)
-def test_a_task_of_another_release_waits_for_a_worker_that_has_it_but_not_for_ever(
-    cluster: Cluster, processes: Processes
-) -> None:
+def test_a_task_of_another_release_waits_for_a_worker_that_has_it_but_not_for_ever(cluster: Cluster) -> None:
     def sql(query: str) -> list[list[str]]:
         return cluster[0].call("sql", query=query.format("django_tasks_database_dbtaskresult"))
 
     code = "from tests.process.jobs import *; leave.enqueue(); tick.enqueue(new=1); note.enqueue(1, None)"
-    processes.run(cluster[0], "django", "shell", "--command", code)
+    queue_site(cluster[0]).shell(code)
     sql("UPDATE {} SET task_path = 'shop.new' WHERE task_path = 'tests.process.jobs.leave'")
-    processes.run(cluster[0], "django", "raft", "worker", "--batch")
+    queue_site(cluster[0]).manage("raft", "worker", "--batch")
     assert dict(sql(STATUSES)) == {"READY": 2, "FAILED": 1}, "a TypeError within a task is a failure"
 
     sql("UPDATE {} SET task_path = 'tests.process.jobs.tick', traceback = 'unknown_since=1' WHERE status = 'READY'")
-    processes.run(cluster[0], "django", "raft", "worker", "--max-tasks=2")
+    queue_site(cluster[0]).manage("raft", "worker", "--max-tasks=2")
     assert dict(sql(STATUSES)) == {"SUCCESSFUL": 1, "FAILED": 2}
 
 
 @pytest.mark.parametrize("cluster", [1], indirect=True)
-def test_a_batch_worker_does_not_exit_while_tasks_are_locked(
-    cluster: Cluster, processes: Processes, tmp_path: Path
-) -> None:
+def test_a_batch_worker_does_not_exit_while_tasks_are_locked(cluster: Cluster, tmp_path: Path) -> None:
     """Behind a long transaction, a claim comes back empty although tasks are ready."""
     place = tmp_path / "done"
     code = f"""
@@ -122,16 +112,16 @@ enqueue(1, {str(place)!r})
 Worker._claim = lambda self, *_, real=Worker._claim: setattr(type(self), "_claim", real)
 call_command("raft", "worker", "--batch")
 """
-    processes.run(cluster[0], "django", "shell", "--command", code)
+    queue_site(cluster[0]).shell(code)
     assert numbers(place) == [0]
 
 
-WORKER = "django", "raft", "worker", "--lease=2"
+WORKER = "raft", "worker", "--lease=2"
 TASK = "SELECT status, traceback, json_array_length(worker_ids) FROM django_tasks_database_dbtaskresult"
 
 
-def shell(cluster: Cluster, processes: Processes, code: str) -> None:
-    processes.run(cluster[0], "django", "shell", "--command", f"from tests.process.jobs import *\n{code}")
+def shell(cluster: Cluster, code: str) -> None:
+    queue_site(cluster[0]).shell(f"from tests.process.jobs import *\n{code}")
 
 
 def only_task(cluster: Cluster) -> tuple[str, str, int]:
@@ -140,9 +130,9 @@ def only_task(cluster: Cluster) -> tuple[str, str, int]:
 
 
 @pytest.mark.parametrize("cluster", [1], indirect=True)
-def test_a_task_that_kills_its_workers_fails_after_its_attempts(cluster: Cluster, processes: Processes) -> None:
-    shell(cluster, processes, "crash.enqueue()")
-    workers = [processes.start(cluster[0], *WORKER, "--attempts=2") for _ in range(3)]
+def test_a_task_that_kills_its_workers_fails_after_its_attempts(cluster: Cluster) -> None:
+    shell(cluster, "crash.enqueue()")
+    workers = [start(cluster[0], *WORKER, "--attempts=2") for _ in range(3)]
     wait_until("the task has failed", lambda: only_task(cluster)[0] == "FAILED", DEADLINE)
     _, traceback, claims = only_task(cluster)
     assert claims == 2 and "WorkerLost: 2 workers died" in traceback
@@ -150,16 +140,14 @@ def test_a_task_that_kills_its_workers_fails_after_its_attempts(cluster: Cluster
 
 
 @pytest.mark.parametrize("cluster", [1], indirect=True)
-def test_a_worker_that_was_only_paused_uses_up_no_attempt(
-    cluster: Cluster, processes: Processes, tmp_path: Path
-) -> None:
+def test_a_worker_that_was_only_paused_uses_up_no_attempt(cluster: Cluster, tmp_path: Path) -> None:
     """It was taken for dead, and its task for failed. Its success counts all the same."""
     place, go = tmp_path / "begun", tmp_path / "go"
-    shell(cluster, processes, f"wait_for_file.enqueue({str(place)!r}, {str(go)!r})")
-    first = processes.start(cluster[0], *WORKER)
+    shell(cluster, f"wait_for_file.enqueue({str(place)!r}, {str(go)!r})")
+    first = start(cluster[0], *WORKER)
     wait_until("the task has begun", lambda: numbers(place) == [1], DEADLINE)
     os.kill(first.pid, signal.SIGSTOP)
-    processes.start(cluster[0], *WORKER, "--attempts=1")
+    start(cluster[0], *WORKER, "--attempts=1")
     wait_until("the task has failed", lambda: only_task(cluster)[0] == "FAILED", DEADLINE)
     go.touch()
     os.kill(first.pid, signal.SIGCONT)
@@ -167,9 +155,7 @@ def test_a_worker_that_was_only_paused_uses_up_no_attempt(
 
 
 @pytest.mark.parametrize("cluster", [1], indirect=True)
-def test_a_claim_whose_answer_was_lost_uses_up_no_attempt(
-    cluster: Cluster, processes: Processes, tmp_path: Path
-) -> None:
+def test_a_claim_whose_answer_was_lost_uses_up_no_attempt(cluster: Cluster, tmp_path: Path) -> None:
     place = tmp_path / "done"
     code = f"""
 from django.core.management import call_command
@@ -183,29 +169,27 @@ Worker._claim = unanswered
 note.enqueue(1, {str(place)!r})
 call_command("raft", "worker", "--batch", "--attempts=1")
 """
-    shell(cluster, processes, code)
+    shell(cluster, code)
     assert (only_task(cluster), numbers(place)) == (("SUCCESSFUL", "", 2), [1])
 
 
 @pytest.mark.parametrize("cluster", [1], indirect=True)
 def test_a_task_that_holds_the_interpreter_lock_for_several_leases_runs_once(
-    cluster: Cluster, processes: Processes, tmp_path: Path
+    cluster: Cluster, tmp_path: Path
 ) -> None:
     place, lease = tmp_path / "begun", scaled(2)
     for _ in range(2):
-        processes.start(cluster[0], *WORKER, f"--lease={lease}")
-    shell(cluster, processes, f"hold_interpreter.enqueue({str(place)!r}, {int(3.5 * lease)})")
+        start(cluster[0], *WORKER, f"--lease={lease}")
+    shell(cluster, f"hold_interpreter.enqueue({str(place)!r}, {int(3.5 * lease)})")
     wait_until("the task has ended", lambda: only_task(cluster)[0] == "SUCCESSFUL", DEADLINE)
     assert numbers(place) == [1]
 
 
 @pytest.mark.parametrize("cluster", [1], indirect=True)
-def test_a_pool_can_be_terminated_and_a_second_signal_fails_the_task(
-    cluster: Cluster, processes: Processes, tmp_path: Path
-) -> None:
+def test_a_pool_can_be_terminated_and_a_second_signal_fails_the_task(cluster: Cluster, tmp_path: Path) -> None:
     place = tmp_path / "begun"
-    shell(cluster, processes, f"abandon_pool.enqueue(); note_twice.enqueue(1, {str(place)!r}, 3600)")
-    worker = processes.start(cluster[0], *WORKER)
+    shell(cluster, f"abandon_pool.enqueue(); note_twice.enqueue(1, {str(place)!r}, 3600)")
+    worker = start(cluster[0], *WORKER)
     wait_until("the second task has begun", lambda: numbers(place) == [1], DEADLINE)
     os.kill(worker.pid, signal.SIGQUIT)
     worker.end(signal.SIGTERM)
@@ -214,14 +198,14 @@ def test_a_pool_can_be_terminated_and_a_second_signal_fails_the_task(
 
 
 @pytest.mark.parametrize("cluster", [1], indirect=True)
-def test_a_second_signal_fails_the_task_whichever_thread_receives_it(cluster: Cluster, processes: Processes) -> None:
-    shell(cluster, processes, "sleep_while_another_thread_gets_signals.enqueue()")
-    processes.start(cluster[0], *WORKER).wait()
+def test_a_second_signal_fails_the_task_whichever_thread_receives_it(cluster: Cluster) -> None:
+    shell(cluster, "sleep_while_another_thread_gets_signals.enqueue()")
+    start(cluster[0], *WORKER).wait()
     assert dict(cluster[0].call("sql", query=STATUSES)) == {"FAILED": 1}
 
 
 @pytest.mark.parametrize("cluster", [1], indirect=True)
-def test_queues_are_named_as_for_db_worker(cluster: Cluster, processes: Processes, tmp_path: Path) -> None:
+def test_queues_are_named_as_for_db_worker(cluster: Cluster, tmp_path: Path) -> None:
     place = tmp_path / "done"
     code = f"""
 import pytest
@@ -234,16 +218,15 @@ for options in ["--queue=mail, default"], ["--queue-name=*", "--exclude-queues=m
     call_command("raft", "worker", "--batch", *options)
     note.call(0, {str(place)!r})
 """
-    shell(cluster, processes, code)
+    shell(cluster, code)
     assert numbers(place) == [1, 2, 0, 1, 0, 3, 2, 3, 1, 2, 3, 0]
 
 
 class Crew:
     """The workers of all nodes, in whose places others start when they are killed."""
 
-    def __init__(self, cluster: Cluster, processes: Processes, rng: random.Random) -> None:
+    def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self._cluster = cluster
-        self._processes = processes
         self._rng = rng
         self.at_work: list[tuple[ClusterNode, Printing]] = []
         self.killed: Counter[str] = Counter()
@@ -253,7 +236,7 @@ class Crew:
                 self._start(node)
 
     def _start(self, node: ClusterNode) -> None:
-        self.at_work.append((node, self._processes.start(node, "django", "raft", "worker", f"--lease={LEASE}")))
+        self.at_work.append((node, start(node, "raft", "worker", f"--lease={LEASE}")))
 
     def kill(self, kind: str) -> None:
         """kill -9 of a worker, or of the process that hosts a node, which may be a worker; or the leader's."""
@@ -285,23 +268,21 @@ class Crew:
     def end(self) -> None:
         """Those that were not killed end without an error."""
         for _, worker in self.at_work:
-            assert worker.end(signal.SIGTERM) == 0, "\n".join(worker.lines)
+            assert worker.end(signal.SIGTERM) == 0, worker.output
             self.lines += worker.lines
 
 
 @pytest.mark.timeout(1800)
-def test_whoever_is_killed_each_task_runs_and_is_marked(
-    cluster: Cluster, processes: Processes, rng: random.Random, tmp_path: Path
-) -> None:
+def test_whoever_is_killed_each_task_runs_and_is_marked(cluster: Cluster, rng: random.Random, tmp_path: Path) -> None:
     """Workers, hosts and leaders. A worker that waits for tasks writes nothing but the renewals of its lock."""
     place, told = tmp_path / "done", tmp_path / "told"
     began = time.monotonic()
-    crew = Crew(cluster, processes, rng)
+    crew = Crew(cluster, rng)
     code = (
         "from tests.process.jobs import enqueue_and_tell; "
         f"enqueue_and_tell({TASKS_UNDER_FAULTS}, {str(place)!r}, {str(told)!r})"
     )
-    client = processes.start(cluster[1], "django", "shell", "--command", code)
+    client = start(cluster[1], "shell", "--command", code)
     wait_until("the first tasks have run", lambda: numbers(place), DEADLINE)
     crew.kill("leader")
     while SOAK and len(numbers(place)) < TASKS_UNDER_FAULTS * 0.9:

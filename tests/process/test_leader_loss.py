@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import signal
-import subprocess
-import sys
 import threading
 import time
 
@@ -13,11 +11,9 @@ import pytest
 from tests.support.marks import soak
 
 from .cluster import (
-    TESTPROJECT,
     Cluster,
     ClusterNode,
     check_files,
-    node_environment,
     wait_until,
     write_until_accepted,
 )
@@ -59,28 +55,16 @@ def test_a_stopped_leader_hands_over_and_exits_with_0(cluster: Cluster, number: 
     chosen = cluster.wait_leader()
     chosen.kill()
     cluster.wait_leader()
-    with subprocess.Popen(
-        [sys.executable, str(TESTPROJECT / "manage.py"), "raft", "node"],
-        cwd=TESTPROJECT,
-        env=node_environment(chosen.settings),
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-    ) as process:
-        try:
-            wait_until("`raft node` hosts its node", chosen.status, 30)
-            cluster.converge()
-            cluster.make_leader(chosen)
-            process.send_signal(number)
-            began = time.monotonic()
-            survivor = next(node for node in cluster if node is not chosen)
-            write_until_accepted(survivor, "after the handover")
-            print(f"clean stop of the leader: writes again after {time.monotonic() - began:.2f} s")
-            output, _ = process.communicate(timeout=30)
-        finally:
-            process.kill()
-    assert process.returncode == 0, output
-    assert "Traceback" not in output, output
+    process = chosen.site(deadline=30).start("raft", "node")
+    wait_until("`raft node` hosts its node", chosen.status, 30)
+    cluster.converge()
+    cluster.make_leader(chosen)
+    process.signal(number)
+    began = time.monotonic()
+    survivor = next(node for node in cluster if node is not chosen)
+    write_until_accepted(survivor, "after the handover")
+    print(f"clean stop of the leader: writes again after {time.monotonic() - began:.2f} s")
+    assert "Traceback" not in process.finish()
     assert chosen.status() is None
     chosen.start()
     cluster.converge()

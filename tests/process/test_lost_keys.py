@@ -16,7 +16,7 @@ from tests.support.nodes import eventually
 from tests.support.ports import free_ports
 from tests.support.seeds import choose_seed
 
-from .backed_up_site import ALONE, Site, directory, readable
+from .backed_up_site import ALONE, RunningStore, directory, readable
 
 
 class Operator:
@@ -45,7 +45,7 @@ class Operator:
                 settings += (
                     f"OPTIONS.update(node='{self.addresses[machine]}', peers={self.addresses}, secret='s' * 50)"
                 )
-            site = Site(self.folder / f"machine{machine}", directory(self.folder / "kept"), settings)
+            site = RunningStore(self.folder / f"machine{machine}", directory(self.folder / "kept"), settings)
             self.sites[machine] = self.stacks[machine].enter_context(site)
         for machine in machines:
             self.sites[machine]("connection.ensure_connection()")

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import json
-import os
 import shutil
-import signal
 from pathlib import Path
 
 import pytest
 
 from django_raftsqlite.management.init.certificates import init_authority, issue_certificate
 from tests.support.ports import free_range
+from tests.support.sites import Site
 
-from .cluster import ROOT, wait_until
-from .starter import Starter
+from .cluster import wait_until
 
 TIMEOUT_SECONDS = 30.0
 OFFSET = 10
@@ -22,43 +20,30 @@ FOLLOWS = {"OPTIONS": {"follows": "default", "port_offset": OFFSET}}
 VOTING = {"leader", "follower"}
 
 
-class Machine:
-    def __init__(self, site, number, cache, **members):
-        self.site, self.number, self.cache, self.members = site, number, cache, members
-        self.folder = site.folder / f"machine{number}"
-        self.folder.mkdir()
-        self.running = []
+class Machine(Site):
+    """A machine of ``fleet``. ``cache`` and ``members`` are settings, for the processes that start from now on."""
+
+    def __init__(self, fleet, number, cache, **members):
+        folder = fleet.folder / f"machine{number}"
+        super().__init__(folder, "tests.process.machines_settings", deadline=2 * TIMEOUT_SECONDS)
+        self.fleet, self.number, self.cache, self.members = fleet, number, cache, members
 
     @property
     def address(self):
-        return self.site.address(self.number)
+        return self.fleet.address(self.number)
 
-    def _start(self, words, output):
-        options = {"node": self.address, "tls": self.site.tls, "timeout": 20, "host": False, **self.members}
-        environment = {
-            "RAFTSQLITE_DEFAULT": json.dumps({"OPTIONS": options}),
-            "CACHE_DATABASE": json.dumps(self.cache),
-        }
-        return self.site.starter.start(["manage", *words], {**os.environ, **environment}, self.folder, output)
+    def variables(self):
+        options = {"node": self.address, "tls": self.fleet.tls, "timeout": 20, "host": False, **self.members}
+        return {"RAFTSQLITE_DEFAULT": json.dumps({"OPTIONS": options}), "CACHE_DATABASE": json.dumps(self.cache)}
 
-    def start(self, *words):
-        self.running.append(self._start(["raft", "node", *words], self.folder / "log"))
+    def start_node(self, *words):
+        self.start("raft", "node", *words, **self.variables())
 
-    def stop(self, number=signal.SIGTERM):
-        while self.running:
-            process = self.running.pop()
-            process.send_signal(number)
-            process.wait(TIMEOUT_SECONDS)
+    def run(self, *words, **options):
+        return super().run(*words, **options, **self.variables())
 
-    def run(self, *words, expected=0):
-        output = self.folder / "output"
-        output.write_text("")
-        status = self._start(words, output).wait(2 * TIMEOUT_SECONDS)
-        assert expected in (None, status), output.read_text()
-        return output.read_text()
-
-    def raft(self, *words, expected=0):
-        return self.run("raft", *words, expected=expected)
+    def raft(self, *words, status=0):
+        return self.manage("raft", *words, status=status).with_stderr
 
     def serves(self):
         return json.loads(self.raft("status", "--wait", str(TIMEOUT_SECONDS), "--format", "json"))
@@ -70,24 +55,25 @@ class Machine:
             status = self.serves()
             return all(
                 {(member["address"], member["role"] in VOTING, member["reachable"]) for member in group["members"]}
-                == {(self.site.address(machine.number + offset), True, True) for machine in machines}
+                == {(self.fleet.address(machine.number + offset), True, True) for machine in machines}
                 for group, offset in ((status, 0), *((each, OFFSET) for each in status.get("followers", {}).values()))
             )
 
         wait_until(f"{self.address} knows the voters", holds, TIMEOUT_SECONDS, every=0.2)
 
     def cached(self, code):
-        return self.run("shell", "-v0", "-c", f"from django.core.cache import cache; print(cache.{code})").strip()
+        return self.shell(f"from django.core.cache import cache; print(cache.{code})").with_stderr.strip()
 
 
-class Site:
+class Fleet:
+    """The addresses, the certificate and the machines of one test."""
+
     def __init__(self, folder):
         self.folder, self.port, self.machines = folder, free_range(2 * OFFSET), []
         init_authority(folder, "site", 100)
         issue_certificate(folder, ["127.0.0.1"], 100, folder)
         names = {"certificate": "127.0.0.1.pem", "key": "127.0.0.1.key", "authority": "authority.pem"}
         self.tls = {option: str(folder / name) for option, name in names.items()}
-        self.starter = Starter([ROOT], "tests.process.machines_settings")
 
     def address(self, number):
         return f"127.0.0.1:{self.port + number}"
@@ -101,27 +87,27 @@ class Site:
         new = Machine(self, len(self.machines), member.cache, join=[member.address])
         self.machines.append(new)
         member.raft("add", new.address)
-        new.start()
+        new.start_node()
         return new
 
 
 @pytest.fixture
-def site(tmp_path: Path):
-    made = Site(tmp_path)
+def fleet(tmp_path: Path):
+    made = Fleet(tmp_path)
     yield made
-    made.starter.close()
-    for log in sorted(tmp_path.glob("machine*/log")):
-        print(f"--- {log}\n{log.read_text()}")
+    for machine in made.machines:
+        machine.close()
+        print(machine.tail())
 
 
-def test_the_cache_is_led_by_the_machine_that_leads_the_site_whatever_its_own_priorities(site):
+def test_the_cache_is_led_by_the_machine_that_leads_the_site_whatever_its_own_priorities(fleet):
     priorities = (0, 2, 1)
-    one, two, three = site.initial_members(
+    one, two, three = fleet.initial_members(
         lambda number: {"OPTIONS": {**FOLLOWS["OPTIONS"], "priority": priorities[number]}}
     )
     two.members["priority"] = three.members["priority"] = 0
-    for machine in site.machines:
-        machine.start()
+    for machine in fleet.machines:
+        machine.start_node()
 
     def leads_both():
         status = one.serves()
@@ -131,17 +117,17 @@ def test_the_cache_is_led_by_the_machine_that_leads_the_site_whatever_its_own_pr
 
 
 @pytest.mark.timeout(300)
-def test_a_machine_is_replaced_recovered_and_moved_in_all_its_groups(site):
-    one, two, three = site.initial_members(lambda _number: FOLLOWS)
-    for machine in site.machines:
-        machine.start()
+def test_a_machine_is_replaced_recovered_and_moved_in_all_its_groups(fleet):
+    one, two, three = fleet.initial_members(lambda _number: FOLLOWS)
+    for machine in fleet.machines:
+        machine.start_node()
     one.has_voters(one, two, three)
     assert one.cached("add('kept', 1, None)") == "True"
 
-    two.stop(signal.SIGKILL)
-    assert "nothing was changed" in one.raft("remove", three.address, expected=1)
-    four = site.add(one)
-    one.raft("remove", "--database", "cache", site.address(two.number + OFFSET))  # as far as an interrupted one got
+    two.close()
+    assert "nothing was changed" in one.raft("remove", three.address, status=1)
+    four = fleet.add(one)
+    one.raft("remove", "--database", "cache", fleet.address(two.number + OFFSET))  # as far as an interrupted one got
     assert f"The machine {two.address} is a member of default, but not of cache" in one.raft("status")
     one.raft("remove", two.address)
     four.has_voters(one, three, four)
@@ -150,21 +136,21 @@ def test_a_machine_is_replaced_recovered_and_moved_in_all_its_groups(site):
     assert (status["role"], status["followers"]["cache"]["role"]) == ("leader", "leader")
     assert {each["database"] for each in json.loads(one.raft("verify", "--format", "json"))} == {"default", "cache"}
 
-    one.stop(signal.SIGKILL)
+    one.close()
     assert three.cached("add('later', 1)") == "True"
 
-    four.stop(signal.SIGKILL)
+    four.close()
     three.stop()
-    recover = ("recover", "--members", three.address, site.address(4))
-    assert three.raft(*recover, expected=1).count("This one has log entries up to") == 2
+    recover = ("recover", "--members", three.address, fleet.address(4))
+    assert three.raft(*recover, status=1).count("This one has log entries up to") == 2
     three.raft(*recover, "--alone", "--yes")
     assert "default: skipped, because it has already been recovered" in three.raft(*recover, "--yes")
-    three.start()
+    three.start_node()
     three.serves()
-    five = site.add(three)
+    five = fleet.add(three)
     five.has_voters(three, five)
 
-    moves = [f"{machine.address}={site.address(machine.number + 4)}" for machine in (three, five)]
+    moves = [f"{machine.address}={fleet.address(machine.number + 4)}" for machine in (three, five)]
     for machine in (three, five):
         machine.stop()
     for machine in (three, five):
@@ -173,19 +159,19 @@ def test_a_machine_is_replaced_recovered_and_moved_in_all_its_groups(site):
         machine.raft("readdress", *moves)
         assert machine.raft("readdress", *moves).count("already") == 2
     for machine in (three, five):
-        machine.start()
+        machine.start_node()
     five.has_voters(three, five)
     assert five.cached("get('kept')") == "1"
 
 
 @pytest.mark.timeout(300)
 @pytest.mark.soak
-def test_a_follower_that_is_added_later_is_founded_by_the_machines_that_are_there_now(site):
-    one, two, three = site.initial_members(lambda _number: None)
-    for machine in site.machines:
-        machine.start()
+def test_a_follower_that_is_added_later_is_founded_by_the_machines_that_are_there_now(fleet):
+    one, two, three = fleet.initial_members(lambda _number: None)
+    for machine in fleet.machines:
+        machine.start_node()
     one.has_voters(one, two, three)
-    four = site.add(one)
+    four = fleet.add(one)
     four.has_voters(one, two, three, four)
     two.stop()
     one.raft("remove", two.address)
@@ -196,10 +182,10 @@ def test_a_follower_that_is_added_later_is_founded_by_the_machines_that_are_ther
     for machine in (one, three, four):
         machine.stop()
         machine.cache = FOLLOWS
-        machine.start()
+        machine.start_node()
         wait_until(
             "the machine is ready before the next one restarts",
-            lambda machine=machine: "[None, None]" in machine.run("shell", "-v0", "-c", ready),
+            lambda machine=machine: "[None, None]" in machine.shell(ready),
             TIMEOUT_SECONDS,
             every=0.2,
         )
@@ -209,24 +195,24 @@ def test_a_follower_that_is_added_later_is_founded_by_the_machines_that_are_ther
     three.stop()
     shutil.rmtree(three.folder / "db-cache.sqlite3.raft")
     (three.folder / "db-cache.sqlite3").unlink()
-    three.start()
+    three.start_node()
     three.has_voters(one, three, four)
     wait_until("it has the cache again", lambda: three.cached("get('kept')") == "1", TIMEOUT_SECONDS, every=0.2)
 
 
 @pytest.mark.timeout(300)
-def test_a_group_with_its_own_peers_becomes_a_follower_while_it_runs(site):
-    peers = [site.address(number + OFFSET) for number in range(3)]
-    options = {"peers": peers, "tls": site.tls, "host": False, "timeout": 20}
-    machines = site.initial_members(
+def test_a_group_with_its_own_peers_becomes_a_follower_while_it_runs(fleet):
+    peers = [fleet.address(number + OFFSET) for number in range(3)]
+    options = {"peers": peers, "tls": fleet.tls, "host": False, "timeout": 20}
+    machines = fleet.initial_members(
         lambda number: {"NAME": "cache.sqlite3", "OPTIONS": {"node": peers[number], **options}}
     )
     for machine in machines:
-        machine.start()
+        machine.start_node()
     machines[0].serves()
     assert machines[0].raft("status").startswith("Something is not working")  # nobody hosts the cache
     for machine in machines:
-        machine.start("--database", "cache")
+        machine.start_node("--database", "cache")
     machines[0].raft("status", "--database", "cache", "--wait", str(TIMEOUT_SECONDS))
     wait_until("the cache takes writes", lambda: machines[0].cached("add('ready', 1)") == "True", TIMEOUT_SECONDS)
     assert machines[0].cached("add('count', 0, None)") == "True"
@@ -235,8 +221,8 @@ def test_a_group_with_its_own_peers_becomes_a_follower_while_it_runs(site):
         machine.stop()
         assert machines[count % 3].cached("incr('count')") == str(count)
         machine.cache = {"NAME": "cache.sqlite3", "OPTIONS": {"follows": "default"}}
-        assert f'Write "port_offset": {OFFSET}.' in machine.raft("node", expected=1)
+        assert f'Write "port_offset": {OFFSET}.' in machine.raft("node", status=1)
         machine.cache = {"NAME": "cache.sqlite3", **FOLLOWS}
-        machine.start()
+        machine.start_node()
         machine.has_voters(*machines)
     assert machines[2].cached("get('count')") == "3"

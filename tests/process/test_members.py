@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -11,36 +9,16 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.support.ports import free_ports
-
 from .cluster import (
-    ROOT,
-    TESTPROJECT,
     Cluster,
     ClusterNode,
     ProcessEnded,
     RemoteError,
     check_files,
     converge,
-    node_environment,
     wait_until,
 )
 from .conftest import NewCluster
-
-
-def raft(node: ClusterNode, *arguments: str, status: int = 0) -> str:
-    """``manage.py raft`` beside a node's processes; what it prints."""
-    done = subprocess.run(
-        [sys.executable, str(TESTPROJECT / "manage.py"), "raft", *arguments],
-        cwd=ROOT,
-        env=node_environment(node.settings),
-        capture_output=True,
-        text=True,
-        timeout=120,
-        check=False,
-    )
-    assert done.returncode == status, (arguments, done.stdout, done.stderr)
-    return done.stdout + done.stderr
 
 
 class Writers:
@@ -97,13 +75,7 @@ def writing(*nodes: ClusterNode) -> Iterator[Writers]:
 
 
 def join(cluster: Cluster, **options: object) -> ClusterNode:
-    """One more machine, which asks the first member to be admitted."""
-    (port,) = free_ports(1)
-    index = len(cluster.nodes)
-    node = ClusterNode(index, cluster.folder / f"node{index}", f"127.0.0.1:{port}", [], options)
-    del node.settings["OPTIONS"]["peers"]
-    node.settings["OPTIONS"]["join"] = [cluster[0].address]
-    cluster.nodes.append(node)
+    node = cluster.add(**options)
     node.start()
     return node
 
@@ -125,11 +97,11 @@ def test_three_members_become_five_and_three_others_under_writes(new_cluster: Ne
             wait_until(
                 "the newcomer votes", lambda node=node: roles(stay).get(node.address) in {"leader", "follower"}
             )
-        raft(stay, "transfer", cluster[2].address)
+        stay.manage("raft", "transfer", cluster[2].address)
         wait_until("it leads", lambda: cluster.agreed_leader() is cluster[2])
         gone = [cluster[2], cluster[1]]
         for node in gone:
-            told = raft(stay, "remove", node.address)
+            told = stay.manage("raft", "remove", node.address).with_stderr
             assert f"{node.address} is no longer a member" in told
             said = wait_until("it says why it stopped", lambda node=node: (node.status() or {}).get("reason"))
             assert "removed from the cluster" in said or "no longer a member" in said
@@ -153,18 +125,21 @@ def test_three_members_become_five_and_three_others_under_writes(new_cluster: Ne
     check_files(left)
     # Its process ends by itself, where it does nothing but host the node.
     gone[0].worker = None
-    assert "stopped itself" in raft(gone[0], "node", status=3)
+    assert "stopped itself" in gone[0].manage("raft", "node", status=3).with_stderr
 
 
 @pytest.mark.timeout(300)
 def test_a_node_that_is_left_begins_a_new_group_when_it_is_told_twice(new_cluster: NewCluster) -> None:
     cluster = new_cluster()
     cluster.start(migrate=False)
-    assert "is a learner" in raft(cluster[0], "add", "127.0.0.1:1", "--learner")
+    assert "is a learner" in cluster[0].manage("raft", "add", "127.0.0.1:1", "--learner").with_stderr
     for node in cluster:
         node.stop()
-    told = raft(cluster[0], "recover", "--members", cluster[0].address, status=1)
+    told = cluster[0].manage("raft", "recover", "--members", cluster[0].address, status=1).with_stderr
     assert "LOST" in told and "nothing was done" in told
-    assert "will found a new cluster" in raft(cluster[0], "recover", "--members", cluster[0].address, "--yes")
+    assert (
+        "will found a new cluster"
+        in cluster[0].manage("raft", "recover", "--members", cluster[0].address, "--yes").with_stderr
+    )
     cluster[0].start()
     wait_until("it leads alone", lambda: roles(cluster[0]) == {cluster[0].address: "leader"})

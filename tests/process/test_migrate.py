@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import closing
+import signal
 from pathlib import Path
 
 import pytest
 
 from tests.support.archives import PREVIOUS, unpacked
-from tests.support.deadlines import scaled
 from tests.support.setups import POSTGRESQL
 
 from .cluster import ClusterNode, RemoteError, check_files, wait_until
 from .conftest import NewCluster
-from .migrating import Project, finish, prices
+from .migrating import Store, prices
 
 PAUSE = """
 import os, pathlib, time
@@ -32,16 +30,15 @@ CENTS = (
 
 
 @pytest.fixture
-def project(tmp_path: Path) -> Iterator[Project]:
-    with closing(Project(tmp_path / "project")) as made:
-        yield made
+def project(tmp_path: Path) -> Store:
+    return Store(tmp_path / "project")
 
 
 def rows(node: ClusterNode, query: str) -> list:
     return node.call("sql", query=query)
 
 
-def paused(project: Project) -> set[int]:
+def paused(project: Store) -> set[int]:
     return {int(path.name.removeprefix("paused-")) for path in project.folder.glob("paused-*")}
 
 
@@ -50,15 +47,15 @@ def test_three_machines_migrate_at_once_and_the_one_that_works_is_killed(new_clu
     cluster.start(migrate=False)
     project.add(f'migrations.RunSQL("{prices(1000)}")')
     project.add(CENTS, PAUSE)
-    commands = [project.start(node, "migrate") for node in cluster]
+    commands = [project.on(node).start("migrate") for node in cluster]
     (first,) = wait_until("one machine migrates", lambda: paused(project))
     (killed,) = (each for each in commands if each.pid == first)
     others = [each for each in commands if each is not killed]
     for each in others:
-        assert any(line.startswith("Waiting for another migrate") for line in each.stdout)
-    killed.kill()
+        each.wait_for("^Waiting for another migrate")
+    killed.signal(signal.SIGKILL)
     (project.folder / "go").touch()
-    printed = [finish(each) for each in others]
+    printed = [each.finish() for each in others]
     assert sorted("No migrations to apply" in text for text in printed) == [False, True]
     assert sum("Analyzed store_price." in text for text in printed) == 1
     cluster.converge()
@@ -76,12 +73,12 @@ def test_a_migration_keeps_its_place_however_long_its_python_pauses(new_cluster:
     project.add("migrations.RunPython(cents)", PAUSE)
     writer = cluster[1].attach(timeout=2, apply_timeout=1)
     writer.call("sql", query="CREATE TABLE other (a)")
-    command = project.start(cluster[0], "migrate")
+    command = project.on(cluster[0]).start("migrate")
     wait_until("the migration has read", lambda: paused(project))
     with pytest.raises(RemoteError, match="database is locked"):
         writer.call("sql", query="INSERT INTO other VALUES (1)")
     (project.folder / "go").touch()
-    finish(command)
+    command.finish()
     assert rows(cluster[0], "SELECT amount FROM store_price") == [[500]]
 
 
@@ -100,8 +97,7 @@ migrations.Migration.atomic = False  # so that only the rebuild's own transactio
 def test_a_rebuild_is_all_or_nothing_if_the_leader_is_killed_after_the_drop(new_cluster: NewCluster, project) -> None:
     cluster = new_cluster(election_timeout=1, timeout=30)
     cluster.start(migrate=False)
-    with (project.folder / "store_settings.py").open("a") as settings:
-        settings.write(f'DATABASES["default"]["OPTIONS"] = {POSTGRESQL}')
+    project.append("store_settings.py", f'DATABASES["default"]["OPTIONS"] = {POSTGRESQL}')
     own = ["ALTER TABLE store_price ADD kept int", "UPDATE store_price SET kept = id"]
     own += ["CREATE UNIQUE INDEX own ON store_price (kept)", "DELETE FROM store_price WHERE id > 900"]
     project.add(f"migrations.RunSQL({[prices(1000), *own]})")
@@ -112,16 +108,15 @@ def test_a_rebuild_is_all_or_nothing_if_the_leader_is_killed_after_the_drop(new_
     )
     leader = cluster.wait_leader()
     follower = cluster.followers()[0]
-    command = project.start(follower, "migrate")
+    command = project.on(follower).start("migrate")
     wait_until("the old table is dropped", lambda: paused(project))
     leader.kill()
     wait_until("another node leads", lambda: cluster.another_leads(leader))
     content = "SELECT typeof(amount), count(*), sum(kept = id) FROM store_price GROUP BY 1"
     assert rows(follower, content) == [["integer", 900, 900]]
     (project.folder / "go").touch()
-    command.communicate(timeout=scaled(60))
-    if command.returncode:  # it may have lost its lock
-        finish(project.start(follower, "migrate"))
+    if command.wait():  # it may have lost its lock
+        project.on(follower).start("migrate").finish()
     leader.start()
     cluster.converge()
     for node in cluster:
@@ -133,7 +128,7 @@ def test_a_rebuild_is_all_or_nothing_if_the_leader_is_killed_after_the_drop(new_
 
 def test_members_of_the_previous_release_apply_changes_in_place(new_cluster: NewCluster, project) -> None:
     cluster = new_cluster(election_timeout=1, timeout=30)
-    older = [project.start(node, "raft", "node", release=unpacked(PREVIOUS)) for node in cluster.nodes[1:]]
+    older = [project.on(node, unpacked(PREVIOUS)).start("raft", "node") for node in cluster.nodes[1:]]
     cluster[0].start()
     project.add(f'migrations.RunSQL("{prices(2000)}")')  # so many that a default is not written into them
     project.add(
@@ -150,7 +145,7 @@ def test_members_of_the_previous_release_apply_changes_in_place(new_cluster: New
         migrations.RunSQL("UPDATE store_price SET tax = tax + 1 WHERE id < 5"),
         """
     )
-    printed = finish(project.start(cluster[0], "migrate"))
+    printed = project.on(cluster[0]).start("migrate").finish()
     assert "too old for locks" not in printed
     rows(cluster[0], "UPDATE store_price SET stock = stock + 1, weight = 2 WHERE id > 1500")
     rows(cluster[0], "DELETE FROM store_price WHERE id % 2")
@@ -163,5 +158,5 @@ def test_members_of_the_previous_release_apply_changes_in_place(new_cluster: New
         }
 
     wait_until("the older members have applied everything", in_step)
-    assert [each.poll() for each in older] == [None, None]
+    assert [each.running for each in older] == [True, True]
     check_files(cluster.nodes)

@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 
-from .backed_up_site import ALONE, Site, directory
+from .backed_up_site import ALONE, RunningStore, directory
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -17,7 +17,7 @@ KIND, DOMAIN = "ContentType.objects.get_for_model(Order).pk", "Site.objects.get_
 
 def test_the_first_look_after_a_load_gets_the_new_rows_and_later_ones_need_no_query(tmp_path):
     arguments = tmp_path / "site", directory(tmp_path / "kept"), SETTINGS
-    with Site(*arguments) as worker, Site(*arguments) as operator:
+    with RunningStore(*arguments) as worker, RunningStore(*arguments) as operator:
         worker(
             "from django.contrib.contenttypes.models import ContentType",
             "from django.contrib.sites.models import Site",

@@ -5,7 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from tests.support.postgresql import running_postgresql
-from tests.support.projects import Project, block, command
+from tests.support.projects import block, command
+from tests.support.sites import Site
 
 FILL = "User.objects.create(username='anna').user_permissions.add(3); User.objects.create().delete()"
 LOOK = "print(User.objects.values_list('pk', 'date_joined', 'user_permissions__codename').get())"
@@ -13,7 +14,7 @@ NEXT = "; print(User.objects.create().pk)"
 
 
 def test_a_site_moves_in_and_takes_both_ways_out_as_the_manual_prints_them(tmp_path: Path) -> None:
-    site = Project(tmp_path, "bakery.settings")
+    site = Site(tmp_path, "bakery.settings")
     site.run("-m", "django", "startproject", "bakery", ".")
     ours = block("moving.md", '["postgresql"]') + block("quickstart.md", '"compatibility"')
     with running_postgresql() as server:

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
-import subprocess
-import sys
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -14,9 +11,7 @@ import pytest
 
 from django_raftsqlite.backups.keeping import find_backups
 from django_raftsqlite.backups.places import Folder
-from tests.support.deadlines import scaled
-
-from .cluster import ROOT
+from tests.support.sites import Site
 
 SETTINGS = """
 SECRET_KEY = "x" * 50
@@ -43,19 +38,8 @@ NIGHTLY = "raft('backup --nightly 03:00 --keep 1')"
 
 
 def run(machine: Path, *lines: str, status: int = 0) -> str:
-    machine.mkdir(exist_ok=True)
-    (machine / "conf.py").write_text(SETTINGS)
-    done = subprocess.run(
-        [sys.executable, "-c", "\n".join([PRELUDE, *lines])],
-        cwd=machine,
-        env={**os.environ, "DJANGO_SETTINGS_MODULE": "conf", "PYTHONPATH": str(ROOT)},
-        capture_output=True,
-        text=True,
-        timeout=scaled(60),
-        check=False,
-    )
-    assert done.returncode == status, done.stdout + done.stderr
-    return done.stdout + done.stderr
+    site = Site(machine, files={"settings.py": SETTINGS})
+    return site.run("-c", "\n".join([PRELUDE, *lines]), status=status).with_stderr
 
 
 def manifests(folder: Path, alias: str = "default") -> dict[Path, Any]:

@@ -6,8 +6,6 @@ import itertools
 import json
 import os
 import shutil
-import subprocess
-import sys
 import tarfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -35,10 +33,11 @@ from tests.fixtures.make import (
 from tests.support.archives import PREVIOUS, extract_all, unpacked
 from tests.support.nodes import eventually
 from tests.support.ports import free_ports
+from tests.support.sites import Site
 
 from .archiving_site import SITE
 from .backed_up_site import ALONE as ALONE_SITE
-from .backed_up_site import Site, directory, readable
+from .backed_up_site import RunningStore, directory, readable
 
 FIXTURES = Path(__file__).parents[1] / "fixtures"
 EXPECTED = {path.parent.name: json.loads(path.read_text()) for path in sorted(FIXTURES.glob("*/expected.json"))}
@@ -54,14 +53,9 @@ class Node:
     """A node of ``release`` (a folder or a wheel), and what it answers."""
 
     def __init__(self, release: Path, folder: Path, address: str, peers: str, secret: str) -> None:
-        command = [sys.executable, str(Path(__file__).with_name("release.py")), str(folder / "db.sqlite3")]
-        self._process = subprocess.Popen(
-            [*command, address, peers, secret],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-            env={**os.environ, "PYTHONPATH": str(unpacked(release))},
-        )
+        self._site = Site(folder, path=[unpacked(release)])
+        script = str(Path(__file__).with_name("release.py"))
+        self._process = self._site.open_pipes(script, str(folder / "db.sqlite3"), address, peers, secret)
 
     def ready(self) -> Node:
         assert self._process.stdout is not None
@@ -94,8 +88,7 @@ class Node:
         return self._process.wait(60)
 
     def kill(self) -> None:
-        self._process.kill()
-        self._process.communicate()
+        self._site.close()
 
 
 @pytest.fixture
@@ -184,7 +177,7 @@ def test_a_rebuilt_site_keeps_its_source_its_drills_and_the_history_of_its_uploa
     unpack: Callable[[str, str], Path],
 ) -> None:
     folder, expected = unpack("format5", "rebuilt"), EXPECTED["format5"]["rebuilt"]
-    with Site(folder / "site", directory(folder / "storage")) as site:
+    with RunningStore(folder / "site", directory(folder / "storage")) as site:
         assert site("photos()") == expected["photos"]
         source, own = (line for line in site.raft("backups").splitlines() if line.startswith("default-"))
         assert expected["backups"][0] in source and source.endswith("the restored database")
@@ -218,7 +211,7 @@ def test_a_consumer_resumes_and_an_encrypted_site_is_rebuilt(unpack: Callable[[s
 
 def test_what_format_10_has_encrypted_stays_so_and_its_missing_key_is_named(unpack) -> None:
     folder = unpack("format10", "watched")
-    with Site(folder / "site", directory(folder / "storage"), ALONE_SITE) as site:
+    with RunningStore(folder / "site", directory(folder / "storage"), ALONE_SITE) as site:
         assert "--stop-encrypting" in site.raft("backup", status=1)
     (folder / "key").write_text(new_key())
     with encrypted_site(folder) as site:
@@ -231,16 +224,8 @@ def test_what_format_10_has_encrypted_stays_so_and_its_missing_key_is_named(unpa
 
 def run_site(release: Path, folder: Path, commands: list[list[str]], questions: list[str]) -> list[str]:
     """Run commands and then statements with a release, and return the lines that were printed."""
-    done = subprocess.run(
-        [sys.executable, "-c", SITE, str(folder), json.dumps(commands), json.dumps(questions)],
-        capture_output=True,
-        text=True,
-        check=False,
-        cwd=folder,  # else the present release comes first
-        env={**os.environ, "PYTHONPATH": str(unpacked(release))},
-    )
-    assert done.returncode == 0, done.stderr
-    return done.stdout.splitlines()
+    site = Site(folder, path=[unpacked(release)])
+    return site.run("-c", SITE, str(folder), json.dumps(commands), json.dumps(questions)).splitlines()
 
 
 @pytest.mark.parametrize("release", [PRESENT, FOURTH], ids=["present", "format4"])
@@ -396,15 +381,8 @@ def test_a_backup_takes_a_site_back_to_a_release_with_an_older_format(tmp_path: 
 
 def status_of(release: Path, folder: Path) -> str:
     """What ``raft status`` of a group of one says."""
-    done = subprocess.run(
-        [sys.executable, "-c", SITE, str(folder), json.dumps([["raft", "status"]]), "[]"],
-        stdout=subprocess.PIPE,
-        text=True,
-        check=False,
-        cwd=folder,  # else the present release comes first
-        env={**os.environ, "PYTHONPATH": str(unpacked(release))},
-    )
-    return done.stdout
+    site = Site(folder, path=[unpacked(release)])
+    return site.run("-c", SITE, str(folder), json.dumps([["raft", "status"]]), "[]", status=None)
 
 
 STUCK = {

@@ -16,7 +16,7 @@ import pytest
 
 from tests.support.printing import Printing
 
-from .cluster import TESTPROJECT, ClusterNode, node_environment, wait_until
+from .cluster import ClusterNode, wait_until
 from .conftest import NewCluster
 from .proxy import Network
 
@@ -60,13 +60,9 @@ def running(folder: Path, after: int = 0) -> Run:
     )[-1]
 
 
-def manage(node: ClusterNode, *arguments: str, **environment: str) -> closing[Printing]:
+def manage(node: ClusterNode, *arguments: str, **environment: str) -> Printing:
     """A command on a node's machine, which never hosts the node."""
-    settings = {**node.settings, "OPTIONS": {**node.settings["OPTIONS"], "host": False}}
-    command = [sys.executable, "manage.py", *arguments]
-    return closing(
-        Printing(command, folder=TESTPROJECT, environment=node_environment(settings, environment), deadline=DEADLINE)
-    )
+    return node.site(options={"host": False}, deadline=DEADLINE).start(*arguments, **environment)
 
 
 @pytest.mark.timeout(400)
@@ -79,8 +75,7 @@ def test_the_command_moves_when_its_machine_is_lost_and_never_runs_twice(
     cluster.start(migrate=False)
     only = "raft", "only", "beat", "--lease=2", "--", sys.executable, "-S", "-c", BEAT, str(tmp_path)
     with ExitStack() as stack:
-        supervisors = [stack.enter_context(manage(node, *only, str(node.index))) for node in cluster]
-        stack.callback(lambda: print(*(line for each in supervisors for line in each.lines), sep="\n"))
+        supervisors = [stack.enter_context(closing(manage(node, *only, str(node.index)))) for node in cluster]
 
         run = running(tmp_path)
         links = [link for link in permutations(cluster.peers, 2) if cluster[run.machine].address in link]
@@ -101,8 +96,8 @@ def test_the_command_moves_when_its_machine_is_lost_and_never_runs_twice(
         run = running(tmp_path, after=run.token)
         os.kill(supervisors[run.machine].pid, signal.SIGSTOP)
         running(tmp_path, after=run.token)
-        with manage(cluster[run.machine], "shell", "--command", WRITE, RAFT_FENCE=run.fence) as late:
-            late.wait_for(rf"LockLost.*'beat' was lost \(token {run.token}\)")
+        late = manage(cluster[run.machine], "shell", "--command", WRITE, RAFT_FENCE=run.fence)
+        late.wait_for(rf"LockLost.*'beat' was lost \(token {run.token}\)")
         assert cluster[run.machine].call("sql", query="SELECT 1 FROM sqlite_schema WHERE name = 'late'") == []
 
     every = runs(tmp_path)

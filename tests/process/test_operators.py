@@ -5,8 +5,6 @@ from __future__ import annotations
 import random
 import shutil
 import signal
-import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -17,7 +15,7 @@ import pytest
 
 from tests.support.written import TABLE, WRITE, Written, listed, members
 
-from .cluster import ROOT, TESTPROJECT, Cluster, ClusterNode, ProcessEnded, RemoteError, node_environment, wait_until
+from .cluster import Cluster, ClusterNode, ProcessEnded, RemoteError, wait_until
 from .conftest import NewCluster
 
 TIMEOUT_SECONDS = 2.0
@@ -165,16 +163,8 @@ class Operators:
         node = self._some()
         self._halt(node)
         peers = [each.address for each in self._cluster]
-        done = subprocess.run(
-            [sys.executable, str(TESTPROJECT / "manage.py"), "raft", "recover", "--members", *peers, "--yes"],
-            cwd=ROOT,
-            env=node_environment(node.settings),
-            capture_output=True,
-            text=True,
-            timeout=60,
-            check=False,
-        )
-        if done.returncode:
+        done = node.manage("raft", "recover", "--members", *peers, "--yes", status=None)
+        if done.status:
             return f"recover {node}: {done.stderr.strip().splitlines()[-1:]}"
         for other in self._cluster:
             if other is not node:

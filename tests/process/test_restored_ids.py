@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from .backed_up_site import ALONE, Site, directory
+from .backed_up_site import ALONE, RunningStore, directory
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -19,7 +19,7 @@ def edit(change: str) -> str:
 
 
 def test_ids_continue_after_a_restore_and_the_migrations_that_follow_but_not_after_a_load(tmp_path):
-    with Site(tmp_path / "site", directory(tmp_path / "kept"), ALONE) as site:
+    with RunningStore(tmp_path / "site", directory(tmp_path / "kept"), ALONE) as site:
         site("migrate()", edit("delete_model(Line)"), NEXT)
         site(edit("alter_db_table(Customer, 'store_customer', 'former')"), "None")
         site.raft("backup")
@@ -48,16 +48,16 @@ def test_ids_continue_after_a_restore_and_the_migrations_that_follow_but_not_aft
 
 def test_after_a_total_loss_the_archive_knows_the_ids_and_the_command_says_until_when(tmp_path):
     kept = tmp_path / "kept"
-    with Site(tmp_path / "lost", directory(kept), ALONE) as site:
+    with RunningStore(tmp_path / "lost", directory(kept), ALONE) as site:
         site("migrate()", NEXT)
         site.raft("backup")
         before = site("now()")
         last = site(NEXT, NEXT, ARCHIVED, "now()")
     bare = shutil.copytree(kept / "raftsqlite/default", tmp_path / "bare", ignore=shutil.ignore_patterns("log"))
-    with Site(tmp_path / "new", directory(kept), ALONE) as site:
+    with RunningStore(tmp_path / "new", directory(kept), ALONE) as site:
         said = site.raft(f"restore --to {before}")
         assert before < said.partition("gave out after ")[2] < last
         assert site(f"Customer.objects.count(), {NEXT}") == [1, 4]
-    with Site(tmp_path / "other", directory(tmp_path / "unused"), ALONE) as site:
+    with RunningStore(tmp_path / "other", directory(tmp_path / "unused"), ALONE) as site:
         assert "may be given out again" in site.raft(f"restore {bare}")
         assert site(NEXT) == 2

@@ -67,7 +67,7 @@ def new_machines(tmp_path: Path) -> Iterator[NewMachines]:
 
     yield make
     for machine in made:
-        machine.kill()
+        machine.close()
         print(f"The log of {machine.address}:\n{machine.log()}")
 
 
@@ -107,27 +107,29 @@ def roll(acknowledged: dict[Machine, list[str]], install: list[str | Path], vers
     # In this order a changed node dials an unchanged one, and is dialled by one, whichever node leads.
     waiting, worker = [middle, low, high][:count], None
     while waiting:
-        leader = waiting[0].status()["leader"]
+        leader = waiting[0].served_status()["leader"]
         machine = min(waiting, key=lambda each: each.address == leader)
         waiting.remove(machine)
         machine.stop()
         machine.install(*install)
         see_writes(acknowledged, [other for other in machines if other is not machine])
-        machine.start()
-        machine.run("raft", "status", "--wait", str(scaled(60)))
-        assert machine.status()["package"] == version
+        machine.serve()
+        machine.manage("raft", "status", "--wait", str(scaled(60)))
+        assert machine.served_status()["package"] == version
         eventually(
-            lambda machine=machine: all(member["reachable"] for member in machine.status()["members"]),
+            lambda machine=machine: all(member["reachable"] for member in machine.served_status()["members"]),
             "the changed node has a session with both others",
             DEADLINE,
         )
         if worker is None:
             (worker := machine).start_job()
             newer = machine if version == __version__ else waiting[0]
-            eventually(lambda newer=newer: UNFINISHED in newer.run("raft", "status"), "the status says so", DEADLINE)
+            eventually(
+                lambda newer=newer: UNFINISHED in newer.manage("raft", "status"), "the status says so", DEADLINE
+            )
         see_writes(acknowledged, machines)
     if count == len(machines):
-        eventually(lambda: low.status()["protocol"]["used"] == NEWEST, "the newest protocol is used", DEADLINE)
+        eventually(lambda: low.served_status()["protocol"]["used"] == NEWEST, "the newest protocol is used", DEADLINE)
     return worker.finish_job()
 
 
@@ -142,17 +144,17 @@ def test_a_project_is_upgraded_and_taken_back_node_by_node_and_keeps_every_ackno
     machines = low, middle, high = new_machines(PREVIOUS, [registrar] * 3)
     for machine in machines:
         machine.configure({**setups.RECOMMENDED[setup], "catalog": setup == "postgresql"})
-        machine.start()
-    low.run("migrate", "--run-syncdb")
+        machine.serve()
+    low.manage("migrate", "--run-syncdb")
 
     def check_indexes() -> None:
         """Assert that the running version uses the other version's indexes as they are."""
         if setup == "postgresql":
             plans = low.ask("GET", "/plans")
             assert all(f"INDEX {name} " in plans[name] for name in ("by_name", "by_day", "by_third")), plans
-            assert "The index" not in low.run("raft", "status")
+            assert "The index" not in low.manage("raft", "status")
             # The command may also say "building the index", when it files rows that the customers have just written.
-            assert not re.findall(r".*(?<!building) the index.*", low.run("raft", "compatibility"))
+            assert not re.findall(r".*(?<!building) the index.*", low.manage("raft", "compatibility"))
 
     with customers(machines) as acknowledged:
         see_writes(acknowledged, machines)
@@ -160,21 +162,21 @@ def test_a_project_is_upgraded_and_taken_back_node_by_node_and_keeps_every_ackno
         if goes_back:
             # The way back is open until the last machine is upgraded, which switches the protocol.
             saved += roll(acknowledged, upgrade, __version__, count=2)
-            low.run("raft", "backup", "newer.sqlite3")
+            low.manage("raft", "backup", "newer.sqlite3")
             saved += roll(acknowledged, [PREVIOUS], PREVIOUS.name.split("-")[1], count=2)
             check_indexes()
-            low.run("raft", "restore", "newer.sqlite3", "--into", "read.sqlite3")
+            low.manage("raft", "restore", "newer.sqlite3", "--into", "read.sqlite3")
 
         saved += roll(acknowledged, upgrade, __version__, count=3)
         assert all(code_in(machine.packages) == code_in(ROOT) for machine in machines)
-        assert "The index" not in low.run("raft", "status")  # migrate would build it, and so hide the fault
-        low.run("migrate")
+        assert "The index" not in low.manage("raft", "status")  # migrate would build it, and so hide the fault
+        low.manage("migrate")
         check_indexes()
-        assert UNFINISHED not in low.run("raft", "status")
+        assert UNFINISHED not in low.manage("raft", "status")
 
     assert not any("a wrong answer" in machine.log() for machine in machines)
     assert [path for machine in machines for path in machine.failures] == []
-    low.run("raft", "verify")
+    low.manage("raft", "verify")
     eventually(
         lambda: low.ask("GET", "/orders") == middle.ask("GET", "/orders") == high.ask("GET", "/orders"), "same"
     )
@@ -201,7 +203,7 @@ def test_an_upgraded_node_with_another_registrar_is_refused_whichever_side_dials
     for machine in (low, high):
         eventually(lambda machine=machine: "functions differs" in machine.log(), "it is refused", DEADLINE)
     eventually(lambda: 'set the same OPTIONS["functions"]' in middle.log(), "it says what to do", DEADLINE)
-    members = json.loads(middle.run("raft", "status", "--format", "json", exit_status=1))["members"]
+    members = json.loads(middle.manage("raft", "status", "--format", "json", status=1))["members"]
     assert [member["address"] for member in members if member["reachable"]] == [middle.address]
 
 
@@ -218,4 +220,4 @@ def test_an_earlier_release_reads_that_it_is_too_old_whichever_side_dials(
         eventually(lambda machine=machine: "which is too old for" in machine.log(), "it is told", DEADLINE)
     for machine in machines[::2]:
         said = rf"{machine.address}\W+runs .* too old for .* Bring all nodes to 0\.9\.0 first"
-        eventually(lambda said=said: re.search(said, middle.run("raft", "status", exit_status=1)), said, DEADLINE)
+        eventually(lambda said=said: re.search(said, middle.manage("raft", "status", status=1)), said, DEADLINE)

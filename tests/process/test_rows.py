@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.seeds import choose_seed
 
-from .backed_up_site import ALONE, Site, directory
+from .backed_up_site import ALONE, RunningStore, directory
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -19,7 +19,7 @@ APPS = "INSTALLED_APPS += ['django.contrib.contenttypes', 'tests.process.tangled
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
     folder = tmp_path_factory.mktemp("rows")
-    with Site(folder / "site", directory(folder / "kept"), ALONE + APPS) as made:
+    with RunningStore(folder / "site", directory(folder / "kept"), ALONE + APPS) as made:
         made("from tests.process.tangled.models import *", "from random import Random", "migrate()")
         made("Person.objects.create(pk=1).pk")
         made.raft("backup")
@@ -117,7 +117,7 @@ def test_migrations_that_do_more_than_add_things_are_refused_by_name(tmp_path):
             f"class Migration(m.Migration):\n    dependencies, operations = {previous}, [{operations}]"
         )
         previous = [("shop", name)]
-    with Site(tmp_path / "site", directory(tmp_path / "kept"), f"{ALONE}INSTALLED_APPS += ['shop']") as site:
+    with RunningStore(tmp_path / "site", directory(tmp_path / "kept"), f"{ALONE}INSTALLED_APPS += ['shop']") as site:
         site(
             "from shop.models import Item",
             "to = lambda name: call_command('migrate', 'shop', name, verbosity=0)",

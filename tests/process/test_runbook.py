@@ -20,7 +20,6 @@ from tests.support.ports import free_ports
 
 from .cluster import ROOT, SECRET, TESTPROJECT, wait_until
 from .runbook import (
-    SETTINGS,
     TIMEOUT_SECONDS,
     Crew,
     Line,
@@ -33,7 +32,6 @@ from .runbook import (
     rows_in,
     shutdown,
 )
-from .starter import Starter
 
 RENEWED_DAYS = 1000
 NEW_SECRET = "another secret for the tests, as long"
@@ -48,14 +46,11 @@ def crew(tmp_path: Path) -> Iterator[Crew]:
     (tmp_path / "srv").mkdir()
     package, application = next_version(tmp_path / "next"), next_code(tmp_path / "release")
     paths = [[], [package], [application, package]]
-    starters = [Starter([*path, ROOT, TESTPROJECT], SETTINGS) for path in paths]
-    made = Crew(Runbook(procedures()), tmp_path, *starters)
+    made = Crew(Runbook(procedures()), tmp_path, *([*path, ROOT, TESTPROJECT] for path in paths))
     try:
         yield made
     finally:
         shutdown(made.machines)
-        for starter in starters:
-            starter.close()
         for machine in made.machines:
             print(machine.tail())
 
@@ -128,12 +123,12 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
 
     crew.begin("Install")
     for address in initial_members:
-        crew.machine(address, peers=initial_members, **group).start("shop-node")
+        crew.machine(address, peers=initial_members, **group).start_service("shop-node")
     first, second, _ = machines
     first.manage("raft", "status", "--wait", str(TIMEOUT_SECONDS))
     first.manage("migrate")
     for machine in machines:
-        machine.start("shop-web")
+        machine.start_service("shop-web")
     writes.wait_for_more()
     crew.do(book.take("What is going on"), first)
 
@@ -172,7 +167,7 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
     for machine in in_turn(members):
         assert protocol_of(members[0])["used"] == used
         machine.down()
-        machine.starter = crew.upgraded
+        machine.code = crew.upgraded
         machine.up()
         machine.manage("raft", "status", "--wait", str(TIMEOUT_SECONDS))
     wait_until(
@@ -183,7 +178,7 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
     crew.begin("Deploy your own code with a migration")
     crew.do(book.take("Deploy your own code with a migration"), members[0])
     for machine in members:
-        machine.starter = crew.deployed
+        machine.code = crew.deployed
         if machine is members[0]:
             machine.manage("migrate")
         machine.reload()
@@ -318,7 +313,7 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
     lines = book.take("All is lost")
     made = [crew.machine(each, peers=peers, **group) for each in peers]
     for machine in made:
-        machine.start("shop-node")
+        machine.start_service("shop-node")
     for machine in made:
         machine.manage("raft", "status", "--wait", str(TIMEOUT_SECONDS))
     crew.do(lines, made[0])
@@ -332,7 +327,7 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
     for machine in made:
         shutil.copy(newest, machine.file)
         crew.do([put_aside, start], machine)
-        machine.start("shop-node")  # without its writer, so that the content can be compared
+        machine.start_service("shop-node")  # without its writer, so that the content can be compared
     made[0].manage("raft", "status", "--wait", str(TIMEOUT_SECONDS))
     crew.do(load, made[0])
     made[0].manage("raft", "verify")

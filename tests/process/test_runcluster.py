@@ -6,16 +6,16 @@ import json
 import os
 import re
 import signal
-import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.support.processes import alive
+from tests.support.sites import Site
 
-from .running import NODES, start, until
+from .cluster import wait_until
+from .running import NODES, start
 
 __all__ = ["start"]
 
@@ -32,36 +32,37 @@ def test_a_cluster_serves_survives_and_is_found_again(start: Any, tmp_path: Path
     assert cluster.get(1, "/api/events/", {"text": "before"})
     leader = cluster.leader()
 
-    second_terminal = {**os.environ, "TESTPROJECT_DATA": str(tmp_path / "project" / "data"), "RUNCLUSTER_NODE": "2"}
-    status = [sys.executable, "manage.py", "raft", "status", "--format", "json"]
-    told = subprocess.run(status, cwd=tmp_path / "project", env=second_terminal, capture_output=True, check=False)
-    assert b"Using node2 of the running cluster" in told.stderr
-    assert json.loads(told.stdout)["node"] == cluster.raft_address(2)
+    second_terminal = Site(tmp_path / "project", "project.settings")
+    second_terminal.environment |= {"TESTPROJECT_DATA": str(tmp_path / "project" / "data"), "RUNCLUSTER_NODE": "2"}
+    status = "raft", "status", "--format", "json"
+    told = second_terminal.manage(*status, status=None)
+    assert "Using node2 of the running cluster" in told.stderr
+    assert json.loads(told)["node"] == cluster.raft_address(2)
 
     since = len(cluster.lines)
     os.kill(pids[leader], signal.SIGKILL)
     other, event = leader % NODES + 1, {"text": "meanwhile"}
-    until(lambda: cluster.get(other, "/api/events/", event), lambda: f"no write: {cluster.lines}")
+    wait_until(lambda: f"no write: {cluster.lines}", lambda: cluster.get(other, "/api/events/", event), 60)
     cluster.wait_for(rf"^cluster \| node{leader} \(pid {pids[leader]}\) was ended by SIGKILL; it is restarted")
     cluster.wait_for(r"^cluster \| node\d is the leader", since=since)
     for node in pids:
-        until(lambda node=node: cluster.events(node) == ["before", "meanwhile"], lambda: repr(cluster.lines))
+        wait_until(cluster.tail, lambda node=node: cluster.events(node) == ["before", "meanwhile"], 60)
 
     pids = cluster.ready()
     assert cluster.end(signal.SIGINT) == 0
     assert not [pid for pid in pids.values() if alive(pid)]
     assert cluster.lines[-1] == "cluster | stopped"
 
-    told = subprocess.run(status, cwd=tmp_path / "project", env=second_terminal, capture_output=True, check=False)
-    assert b"no process hosts" in told.stderr
+    told = second_terminal.manage(*status, status=None)
+    assert "no process hosts" in told.stderr
 
     again = start("--noreload")
     pids = again.ready()
     for node in pids:
-        until(lambda node=node: again.events(node) == ["before", "meanwhile"], lambda: repr(again.lines))
+        wait_until(again.tail, lambda node=node: again.events(node) == ["before", "meanwhile"], 60)
     # kill -9 of the parent leaves no orphan; wait() fails if one holds the output.
     again.end(signal.SIGKILL)
-    until(lambda: not [pid for pid in pids.values() if alive(pid)], lambda: "an orphan is left")
+    wait_until("an orphan is left", lambda: not [pid for pid in pids.values() if alive(pid)], 60)
 
 
 @pytest.mark.soak

@@ -11,7 +11,7 @@ import socket
 import sqlite3
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
@@ -22,8 +22,9 @@ import pytest
 from tests.support.ports import free_ports
 from tests.support.printing import Printing
 from tests.support.processes import alive
+from tests.support.sites import Site
 
-from .cluster import ROOT, wait_until
+from .cluster import wait_until
 
 SETTINGS = """
 from pathlib import Path
@@ -62,38 +63,27 @@ while not stopping:
 """
 
 
-class Site:
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.started: list[Printing] = []
-        (folder / "conf.py").write_text(SETTINGS)
-        (folder / "web.py").write_text(WEB)
-        (folder / "sql.py").write_text("from maths import f\ndef register(db): db.create_function('f', 1, f)\n")
-        (folder / "maths.py").write_text("def f(x): return 2 * x\n")
+FILES = {
+    "conf.py": SETTINGS,
+    "web.py": WEB,
+    "sql.py": "from maths import f\ndef register(db): db.create_function('f', 1, f)\n",
+    "maths.py": "def f(x): return 2 * x\n",
+}
 
-    def raft(self, *words: str, before: Sequence[str] = ()) -> Printing:
-        environment = {"DJANGO_SETTINGS_MODULE": "conf", "PYTHONPATH": str(ROOT), "PYTHONDONTWRITEBYTECODE": "1"}
-        command = [*before, sys.executable, "-m", "django", "raft", *words]
-        self.started.append(Printing(command, folder=self.folder, environment=environment, deadline=60))
-        return self.started[-1]
 
-    def edit(self, name: str, old: str, new: str) -> None:
-        path = self.folder / name
-        assert old in path.read_text()
-        path.write_text(path.read_text().replace(old, new))
+def new_site(folder: Path) -> Site:
+    return Site(folder, "conf", files=FILES, environment={"PYTHONDONTWRITEBYTECODE": "1"}, deadline=60)
 
-    def hosts(self) -> set[int]:
-        asked = [self.raft("status", "--format", "json", "--database", alias) for alias in ("default", "other")]
-        assert [each.wait() for each in asked] == [0, 0], [each.lines for each in asked]
-        return {json.loads("\n".join(each.lines))["host"]["pid"] for each in asked}
+
+def hosts(site: Site) -> set[int]:
+    asked = [site.start("raft", "status", "--format", "json", "--database", alias) for alias in ("default", "other")]
+    return {json.loads(each.finish())["host"]["pid"] for each in asked}
 
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
-    site = Site(tmp_path)
-    yield site
-    for process in site.started:
-        process.close()
+    with new_site(tmp_path) as site:
+        yield site
 
 
 def web_of(serve: Printing, since: int = 0) -> tuple[int, int]:
@@ -103,12 +93,12 @@ def web_of(serve: Printing, since: int = 0) -> tuple[int, int]:
 
 
 def test_a_dead_child_is_restarted_and_a_stop_ends_the_children_before_the_nodes(site: Site) -> None:
-    serve = site.raft("serve", "--", "python", "web.py")
+    serve = site.start("raft", "serve", "--", "python", "web.py")
     web, worker = web_of(serve)
     if sys.platform == "linux":
         own, childs = (int(Path(f"/proc/{pid}/oom_score_adj").read_text()) for pid in (serve.pid, web))
         assert childs > own or own == 1000
-    second = site.raft("serve", "--", "python", "web.py")
+    second = site.start("raft", "serve", "--", "python", "web.py")
     assert second.wait() == 1
     assert f"already running for {site.folder / 'db.sqlite3'}, as process {serve.pid}" in second.lines[-1]
 
@@ -124,7 +114,7 @@ def test_a_dead_child_is_restarted_and_a_stop_ends_the_children_before_the_nodes
 
 
 def test_a_reload_replaces_the_children_unless_the_new_code_cannot_share_the_nodes(site: Site) -> None:
-    serve = site.raft("serve", "--", "python", "web.py")
+    serve = site.start("raft", "serve", "--", "python", "web.py")
     old, _ = web_of(serve)
     site.edit("web.py", '"old"', '"new"')
     for name, before, after, reason in [
@@ -139,29 +129,29 @@ def test_a_reload_replaces_the_children_unless_the_new_code_cannot_share_the_nod
         assert reason in "\n".join(serve.lines[since:])
         assert alive(old)
         if name == "maths.py":
-            refused = site.raft("serve", "--reload")
+            refused = site.start("raft", "serve", "--reload")
             assert refused.wait() == 1
             assert "restart the service" in refused.lines[0]
         site.edit(name, after, before)
 
-    assert site.raft("serve", "--reload").wait() == 0
+    assert site.start("raft", "serve", "--reload").wait() == 0
     assert not alive(old)
     serve.wait_for("^web new")
-    assert site.hosts() == {serve.pid}
+    assert hosts(site) == {serve.pid}
     assert sum(line.startswith("hosting") for line in serve.lines) == 2
 
 
 def test_a_reload_fails_with_the_last_lines_of_a_new_child_that_dies_and_the_status_names_it(site: Site) -> None:
     script = "[ -e broken ] && cat broken >&2 && exit 7; echo up; exec sleep 600"
-    serve = site.raft("serve", "--", "sh", "-c", script)
+    serve = site.start("raft", "serve", "--", "sh", "-c", script)
     serve.wait_for("^up")
     (site.folder / "broken").write_text("first line\nthe reason\n")
-    reload = site.raft("serve", "--reload")
+    reload = site.start("raft", "serve", "--reload")
     assert reload.wait() == 1
     assert "the old children were stopped, but web ended with exit status 7" in reload.lines[0]
     assert reload.lines[1:] == ["    first line", "    the reason"]
     serve.wait_for("restarted in 4 s")
-    status = site.raft("status")
+    status = site.start("raft", "status")
     status.wait_for('the child "web" of raft serve keeps dying. It ended with exit status 7: the reason')
 
 
@@ -192,14 +182,14 @@ print("enqueued")
 
 def test_the_status_names_tasks_that_no_worker_runs(site: Site) -> None:
     pytest.importorskip("django_tasks_db")
-    (site.folder / "conf.py").write_text(SETTINGS + TASKS)
+    site.append("conf.py", TASKS)
     script = f"import django, time; django.setup(){OLD_TASKS}time.sleep(600)"
-    serve = site.raft("serve", "--", "python", "-c", script)
+    serve = site.start("raft", "serve", "--", "python", "-c", script)
     serve.wait_for("^this machine runs no tasks")
     serve.wait_for("^enqueued")
-    status = site.raft("status")
+    status = site.start("raft", "status")
     assert status.wait() == 0
-    assert re.findall(r'No worker runs the tasks of the queue "(\w+)"', "\n".join(status.lines)) == ["forgotten"]
+    assert re.findall(r'No worker runs the tasks of the queue "(\w+)"', status.output) == ["forgotten"]
 
 
 @pytest.mark.parametrize(("setting", "word"), [("ASGI_APPLICATION = 'app.run'", ""), ("", "app:run")])
@@ -208,7 +198,7 @@ def test_an_asgi_application_that_cannot_be_imported_leaves_the_old_children(
 ) -> None:
     site.edit("conf.py", "SECRET_KEY", f"{setting}\nSECRET_KEY")
     (site.folder / "app.py").write_text("import a_missing_package")
-    serve = site.raft("serve", "--", "sh", "-c", "echo up $$; exec sleep 600", "unix:socket", word)
+    serve = site.start("raft", "serve", "--", "sh", "-c", "echo up $$; exec sleep 600", "unix:socket", word)
     old = int(serve.wait_for("^up").split()[1])
     os.kill(serve.pid, signal.SIGHUP)
     serve.wait_for("^not reloaded, because the new code does not load")
@@ -233,7 +223,7 @@ def test_gunicorn_behind_a_script_gets_its_signals_and_a_slow_request_does_not_k
     (port,) = free_ports(1)
     (site.folder / "app.py").write_text(STREAM)
     gunicorn = f"XDG_RUNTIME_DIR=. gunicorn --bind 127.0.0.1:{port} --threads 2 --graceful-timeout 60 app"
-    serve = site.raft("serve", "--", "sh", "-c", f"{gunicorn}; echo never")
+    serve = site.start("raft", "serve", "--", "sh", "-c", f"{gunicorn}; echo never")
     serve.wait_for("Booting worker")
     with closing(HTTPConnection("127.0.0.1", port, timeout=60)) as slow:
         slow.request("GET", "/slow")
@@ -260,7 +250,9 @@ def test_gunicorn_behind_a_script_gets_its_signals_and_a_slow_request_does_not_k
 def test_a_pause_refuses_new_connections_serves_the_queued_ones_and_lasts_until_a_reload(site: Site) -> None:
     (port,) = free_ports(1)
     (site.folder / "app.py").write_text(STREAM)
-    serve = site.raft("serve", "--", "env", "XDG_RUNTIME_DIR=.", "gunicorn", "--bind", f"127.0.0.1:{port}", "app")
+    serve = site.start(
+        "raft", "serve", "--", "env", "XDG_RUNTIME_DIR=.", "gunicorn", "--bind", f"127.0.0.1:{port}", "app"
+    )
     serve.wait_for("Booting worker")
     with (
         closing(HTTPConnection("127.0.0.1", port, timeout=60)) as slow,
@@ -269,7 +261,7 @@ def test_a_pause_refuses_new_connections_serves_the_queued_ones_and_lasts_until_
         slow.request("GET", "/slow")
         response = slow.getresponse()
         queued.request("POST", "/")  # the only worker is busy
-        pause = site.raft("serve", "--pause")
+        pause = site.start("raft", "serve", "--pause")
         serve.wait_for("^not serving")
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection(("127.0.0.1", port), timeout=60)
@@ -277,10 +269,10 @@ def test_a_pause_refuses_new_connections_serves_the_queued_ones_and_lasts_until_
         assert response.read() == queued.getresponse().read()
     assert pause.wait() == 0
     assert psutil.Process(serve.pid).children() == []
-    site.raft("status").wait_for("raft serve was paused")
+    site.start("raft", "status").wait_for("raft serve was paused")
 
     site.edit("maths.py", "2 * x", "3 * x")
-    assert json.loads(site.raft("serve", "--reload", "--format=json").wait_for("^{"))["needs_restart"]
+    assert json.loads(site.start("raft", "serve", "--reload", "--format=json").wait_for("^{"))["needs_restart"]
     site.edit("maths.py", "3 * x", "2 * x")
     since = len(serve.lines)
     os.kill(serve.pid, signal.SIGHUP)
@@ -290,7 +282,7 @@ def test_a_pause_refuses_new_connections_serves_the_queued_ones_and_lasts_until_
 def test_a_closed_log_pipe_ends_neither_the_nodes_nor_a_child(site: Site) -> None:
     """``head`` reads the first line only. The child writes, and dies once, which raft serve announces."""
     script = "echo line >&2; [ -e once ] && echo line && touch twice && exec sleep 600; touch once"
-    shell = site.raft("serve", "--", "sh", "-c", script, before=["sh", "-c", '"$@" 2>&1 | head -n 1', "sh"])
+    shell = site.start("raft", "serve", "--", "sh", "-c", script, before=["sh", "-c", '"$@" 2>&1 | head -n 1', "sh"])
     try:
         wait_until("the child was restarted", (site.folder / "twice").exists, 60)
     finally:
@@ -299,17 +291,17 @@ def test_a_closed_log_pipe_ends_neither_the_nodes_nor_a_child(site: Site) -> Non
 
 
 def test_a_child_that_ignores_the_stop_is_killed_after_the_grace_period(site: Site) -> None:
-    serve = site.raft("serve", "--grace", "0.2", "--", "python", "web.py", "stubborn")
+    serve = site.start("raft", "serve", "--grace", "0.2", "--", "python", "web.py", "stubborn")
     children = web_of(serve)
     assert serve.end(signal.SIGTERM) == 0
     wait_until("both have ended", lambda: not any(map(alive, children)))
 
 
 def test_the_children_neither_outlive_a_killed_serve_nor_take_its_nodes(site: Site) -> None:
-    serve = site.raft("serve", "--", "python", "web.py", "stubborn")
+    serve = site.start("raft", "serve", "--", "python", "web.py", "stubborn")
     children = web_of(serve)
     os.kill(serve.pid, signal.SIGKILL)
-    again = site.raft("node")
+    again = site.start("raft", "node")
     again.wait_for("^hosting")
     wait_until("both have ended", lambda: not any(map(alive, children)))
     assert not any("waiting to take over" in line for line in again.lines)
@@ -327,22 +319,23 @@ DATABASES = {{"default": group("site.sqlite3", {ports}[:3]), "other": group("cac
 
 @pytest.mark.timeout(300)
 @pytest.mark.soak
-def test_machines_with_a_service_for_each_group_move_to_serve_one_at_a_time(site: Site) -> None:
+def test_machines_with_a_service_for_each_group_move_to_serve_one_at_a_time(
+    tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
     """The settings stay as they are. After each move, the new web server writes to both groups."""
     ports, machines, nodes = list(free_ports(6)), [], []
     for number in range(3):
-        (site.folder / str(number)).mkdir()
-        machine = Site(site.folder / str(number))
-        machine.started = site.started
-        (machine.folder / "conf.py").write_text(SETTINGS + SEPARATE.format(number=number, ports=ports))
+        machine = new_site(tmp_path / str(number))
+        request.addfinalizer(machine.close)
+        machine.append("conf.py", SEPARATE.format(number=number, ports=ports))
         machines.append(machine)
-        nodes.append([machine.raft("node", "--database", alias) for alias in ("default", "other")])
+        nodes.append([machine.start("raft", "node", "--database", alias) for alias in ("default", "other")])
     for machine, old in zip(machines, nodes, strict=True):
         for alias, node in zip(("default", "other"), old, strict=True):
             node.wait_for("^hosting")
-            assert machine.raft("status", "--wait", "50", "--database", alias).wait() == 0
+            assert machine.start("raft", "status", "--wait", "50", "--database", alias).wait() == 0
         assert [node.end(signal.SIGTERM) for node in old] == [0, 0]
-        serve = machine.raft("serve", "--", "python", "web.py")
+        serve = machine.start("raft", "serve", "--", "python", "web.py")
         web, _ = web_of(serve)
         os.kill(web, signal.SIGTERM)
         serve.wait_for("^wrote after")
@@ -356,7 +349,7 @@ def test_as_process_1_it_reaps_orphans_and_obeys_sigterm(site: Site) -> None:
     unshare = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"]
     if shutil.which("unshare") is None or subprocess.run([*unshare, "true"], check=False).returncode:
         pytest.skip("this user may not create a namespace of processes")
-    outside = site.raft("serve", "--", "sh", "-c", "(true &); echo orphaned; exec sleep 600", before=unshare)
+    outside = site.start("raft", "serve", "--", "sh", "-c", "(true &); echo orphaned; exec sleep 600", before=unshare)
     outside.wait_for("^orphaned")
     (serve,) = psutil.Process(outside.pid).children()
     wait_until("only the child and its watchdog are left", lambda: len(serve.children()) == 2)
@@ -374,7 +367,7 @@ def test_as_process_1_it_reaps_orphans_and_obeys_sigterm(site: Site) -> None:
     ],
 )
 def test_bad_arguments_are_refused_before_anything_is_created(site: Site, words: list[str], message: str) -> None:
-    refused = site.raft("serve", *words)
+    refused = site.start("raft", "serve", *words)
     assert refused.wait() == 1
     assert re.search(message, refused.lines[-1])
     assert list(site.folder.glob("*.sqlite3*")) == []
@@ -385,7 +378,7 @@ def test_a_port_in_use_is_named_and_no_child_is_started(site: Site) -> None:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         members = f'"node": "{address}", "peers": ["{address}"], "secret": "{"s" * 16}", '
         site.edit("conf.py", '"functions"', members + '"functions"')
-        refused = site.raft("serve", "--", "echo", "started")
+        refused = site.start("raft", "serve", "--", "echo", "started")
         assert refused.wait() == 1
     assert address in refused.lines[-1]
     assert "in use" in refused.lines[-1]

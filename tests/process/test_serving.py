@@ -21,7 +21,6 @@ def servers() -> Iterator[list[Server]]:
     yield made
     for server in made:
         server.destroy()
-        print(server.tail())
 
 
 def test_machines_that_restart_together_have_a_quorum_before_anybody_asks_them(

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.nodes import eventually
 
-from .backed_up_site import Site, directory
+from .backed_up_site import RunningStore, directory
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -23,7 +23,7 @@ def kept(tmp_path):
 
 @pytest.fixture
 def site(tmp_path, kept):
-    with Site(tmp_path / "site", directory(kept)) as made:
+    with RunningStore(tmp_path / "site", directory(kept)) as made:
         made("migrate()")
         made.raft("backup")
         yield made
@@ -79,7 +79,7 @@ def test_after_each_restore_every_row_finds_its_own_file(site):
 
 
 def test_a_restore_waits_for_the_archive_or_refuses(tmp_path, kept):
-    with Site(tmp_path / "site", directory(kept), "OPTIONS['archive']['interval'] = 1") as site:
+    with RunningStore(tmp_path / "site", directory(kept), "OPTIONS['archive']['interval'] = 1") as site:
         site("migrate()")
         site.raft("backup")
         site("archived()", "order('Anna', 'a.jpg')")
@@ -104,14 +104,14 @@ def test_a_restore_waits_for_the_archive_or_refuses(tmp_path, kept):
     ids=["the database of files", "an option of files", "the database of a cache"],
 )
 def test_a_wrong_setting_stops_a_restore_before_any_row_changes(tmp_path, kept, mistake, named, verbs):
-    with Site(tmp_path / "site", directory(kept)) as site:
+    with RunningStore(tmp_path / "site", directory(kept)) as site:
         site("migrate()")
         site.raft("backup")
         before = site("now()")
         site.raft(f"restore --to {before} --into past.sqlite3")
         site("Customer.objects.create(name='Anna')", "archived()")
     lines = {"restore": f"restore --to {before} --yes", "load": "load past.sqlite3 --yes"}
-    with Site(tmp_path / "site", directory(kept), mistake) as site:
+    with RunningStore(tmp_path / "site", directory(kept), mistake) as site:
         for verb in verbs:
             with pytest.raises(AssertionError, match=f"ImproperlyConfigured: {named}"):
                 site.raft(lines[verb])
@@ -172,7 +172,7 @@ def test_the_drill_runs_once_a_week_where_there_is_room_and_status_tells(site, k
 
 
 def test_status_names_a_database_that_has_data_and_no_archive(tmp_path, kept):
-    with Site(tmp_path / "site", directory(kept), "DATABASES['files']['OPTIONS']['archive'] = False") as site:
+    with RunningStore(tmp_path / "site", directory(kept), "DATABASES['files']['OPTIONS']['archive'] = False") as site:
         site("migrate()")
         assert "no archive" not in site.raft("status")
         site("order('Anna', 'a.jpg')")
@@ -182,7 +182,7 @@ def test_status_names_a_database_that_has_data_and_no_archive(tmp_path, kept):
 
 
 def test_rows_come_back_as_they_were_stored_and_cleared_references_are_set_again(tmp_path, kept):
-    with Site(tmp_path / "site", directory(kept), "INSTALLED_APPS += ['tests.process.copied']") as site:
+    with RunningStore(tmp_path / "site", directory(kept), "INSTALLED_APPS += ['tests.process.copied']") as site:
         site("migrate()", "from tests.process.copied.models import *", "import time", "fill('default')")
         site.raft("backup")
         original, before = site("content('default')"), site("now()")
@@ -194,7 +194,7 @@ def test_rows_come_back_as_they_were_stored_and_cleared_references_are_set_again
 
 
 def test_an_inherited_row_comes_back_with_its_parent_and_the_defaults_of_newer_columns(tmp_path, kept):
-    with Site(tmp_path / "site", directory(kept), "INSTALLED_APPS += ['tests.process.copied']") as site:
+    with RunningStore(tmp_path / "site", directory(kept), "INSTALLED_APPS += ['tests.process.copied']") as site:
         site("migrate()", "from tests.process.copied.models import *", "import time", "fill('default')")
         site("sql('default', 'ALTER TABLE copied_thing DROP COLUMN name')")
         site.raft("backup")
@@ -220,7 +220,7 @@ def test_a_damaged_backup_is_replaced_by_the_one_before_and_the_archive(site, ke
 
     alone = shutil.copytree(kept / "raftsqlite/default", kept / "alone", ignore=shutil.ignore_patterns("log"))
     (alone / "log").mkdir()
-    with Site(kept.parent / "new", directory(kept.parent / "unused")) as new:
+    with RunningStore(kept.parent / "new", directory(kept.parent / "unused")) as new:
         assert "ends before the damaged" in new.raft(f"restore {alone} --into past/", status=1)
     assert "are missing" in site.raft(f"restore {alone} --yes")
     assert site("photos()") == {}
@@ -251,7 +251,7 @@ def test_a_backup_leaves_the_node_its_reserve(site, kept):
 
 
 def test_files_of_backups_are_private_and_a_public_directory_is_reported(tmp_path, kept, capfd):
-    with Site(tmp_path / "site", directory(kept), f"MEDIA_ROOT = {str(tmp_path)!r}") as site:
+    with RunningStore(tmp_path / "site", directory(kept), f"MEDIA_ROOT = {str(tmp_path)!r}") as site:
         site("migrate()")
         site.raft("backup")
         site("archived()")

@@ -12,7 +12,7 @@ from tests.support.marks import soak
 from tests.support.object_stores import s3
 from tests.support.pages import DOCS
 
-from .backed_up_site import Site, directory
+from .backed_up_site import RunningStore, directory
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -23,7 +23,7 @@ TODAY = {**YESTERDAY, "Bert": "of Bert"}
 
 def lose_a_site(folder, storage):
     """Return a time between the last backup and the last order."""
-    with Site(folder, storage) as lost:
+    with RunningStore(folder, storage) as lost:
         lost("migrate()", "order('Anna', 'a.jpg')")
         lost.raft(NIGHTLY)
         before = lost("now()")
@@ -56,7 +56,7 @@ def test_all_is_lost_as_the_runbook_prints_it(kind, lost, kept, tmp_path):
         if kind == "s3":
             storage = stack.enter_context(s3())("backups")
             before = lose_a_site(tmp_path / "lost", storage)
-        new = stack.enter_context(Site(tmp_path / "new", storage))
+        new = stack.enter_context(RunningStore(tmp_path / "new", storage))
         time_of_the_loss = new("now()")
         new("[node_status(alias) for alias in ('default', 'cache', 'files')]")  # the service has started
         said = "".join(new.raft(line) for line in lines)
@@ -71,7 +71,7 @@ def test_all_is_lost_as_the_runbook_prints_it(kind, lost, kept, tmp_path):
 
 
 def test_an_interrupted_restore_continues_and_overwrites_nothing(kept, tmp_path):
-    with Site(tmp_path / "new", directory(kept)) as new:
+    with RunningStore(tmp_path / "new", directory(kept)) as new:
         new.raft("restore --database files")
         new("files.save('since.jpg', ContentFile('since'))")
         assert "files is not empty, and was left as it is" in new.raft("restore")
@@ -84,14 +84,14 @@ def test_an_interrupted_restore_continues_and_overwrites_nothing(kept, tmp_path)
 
 def test_staging_never_removes_productions_backups_and_the_next_site_must_choose(kept, tmp_path):
     production = stored(kept)
-    with Site(tmp_path / "staging", directory(kept)) as staging:
+    with RunningStore(tmp_path / "staging", directory(kept)) as staging:
         staging.raft("restore")
         staging("order('a tester', 't.jpg')")
         staging.raft(NIGHTLY)
         staging.raft("backup --keep 1")
         assert "removed" in staging.raft("backup --keep 1")
     assert production < stored(kept)
-    with Site(tmp_path / "new", directory(kept)) as new:
+    with RunningStore(tmp_path / "new", directory(kept)) as new:
         said = new.raft("restore --yes", status=1)
         first, _, files, _ = re.findall(r"^ +(--from \w+)", said, re.M)
         assert "files is empty, and several" in new.raft(f"restore {first}", status=1)
@@ -101,7 +101,7 @@ def test_staging_never_removes_productions_backups_and_the_next_site_must_choose
 
 
 def test_no_cluster_is_changed_unless_all_can_be_restored(kept, tmp_path):
-    with Site(tmp_path / "new", directory(kept)) as new:
+    with RunningStore(tmp_path / "new", directory(kept)) as new:
         (backup,) = kept.glob("raftsqlite/default/*.gz")
         whole = backup.read_bytes()
         backup.write_bytes(whole[:-1])
@@ -116,7 +116,7 @@ def test_no_cluster_is_changed_unless_all_can_be_restored(kept, tmp_path):
 
 
 def test_a_restore_that_names_a_place_says_what_it_left_behind(kept, tmp_path):
-    with Site(tmp_path / "new", directory(kept)) as new:
+    with RunningStore(tmp_path / "new", directory(kept)) as new:
         said = new.raft("restore --storage backups")
         assert "The database files was left out" in said
         assert new("photos()") == {"Anna": None}
@@ -127,7 +127,7 @@ def test_a_restore_that_names_a_place_says_what_it_left_behind(kept, tmp_path):
 
 def test_two_commands_bring_production_onto_a_laptop(kept, tmp_path):
     production = stored(kept)
-    with Site(tmp_path / "laptop", directory(kept), "del OPTIONS['archive']") as laptop:
+    with RunningStore(tmp_path / "laptop", directory(kept), "del OPTIONS['archive']") as laptop:
         laptop("migrate()", "order('a developer', 'a.jpg')")
         laptop.raft("restore --storage backups --into production/")
         assert "add --yes" in laptop.raft("load production/", status=1)

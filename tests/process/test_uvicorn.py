@@ -39,7 +39,6 @@ def serve() -> Iterator[Serve]:
     yield start
     for server in made:
         server.destroy()
-        print(server.tail())
 
 
 def accounts_for(node: ClusterNode, clients: int) -> list[tuple[int, int]]:
@@ -82,7 +81,7 @@ def test_a_server_that_is_stopped_under_load_loses_nothing_that_it_answered(
     finally:
         clients.stop()
     print(f"exit status {status} after {took:.2f} s, {clients.done()} requests answered, {files} and {more} files")
-    assert "Traceback" not in server.log.read_text()
+    assert "Traceback" not in server.process.output
     assert host_of(node) is None
     clients.check(node.start(), stopped=stopped)
 

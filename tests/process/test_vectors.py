@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
-
-from tests.support.deadlines import scaled
 from tests.support.pages import blocks
 from tests.support.ports import free_ports
+from tests.support.sites import Site
 
 SETTINGS = """
 SECRET_KEY = "x"
@@ -55,20 +52,9 @@ for alias in connections:
 """
 
 
-def test_every_node_finds_the_same_ten_nearest_rows_as_numpy(tmp_path, monkeypatch):
+def test_every_node_finds_the_same_ten_nearest_rows_as_numpy(tmp_path):
     *_, registrar, models = blocks("functions.md", "python")
     peers = [f"127.0.0.1:{port}" for port in free_ports(3)]
-    (tmp_path / "shop").mkdir()
-    files = {
-        "shop/__init__": "",
-        "shop/sql": registrar,
-        "shop/models": models,
-        "settings": f"PEERS = {peers}{SETTINGS}",
-    }
-    for name, text in files.items():
-        (tmp_path / f"{name}.py").write_text(text)
-    monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "settings")
-    command = [sys.executable, "-c", SITE]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=scaled(90), check=False)
-    assert done.returncode == 0, done.stderr
-    assert done.stdout.count("compared") == 3
+    files = {"shop/__init__.py": "", "shop/sql.py": registrar, "shop/models.py": models}
+    site = Site(tmp_path, files={**files, "settings.py": f"PEERS = {peers}{SETTINGS}"})
+    assert site.run("-c", SITE).count("compared") == 3

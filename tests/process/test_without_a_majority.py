@@ -1,14 +1,10 @@
 """What a site with the line for PostgreSQL and ATOMIC_REQUESTS answers without a majority, as the runbook says."""
 
-import os
-import subprocess
-import sys
-from contextlib import ExitStack
-
 from tests.support.pages import blocks
 from tests.support.ports import free_ports
+from tests.support.sites import Site
 
-from .cluster import ROOT, SECRET, wait_until
+from .cluster import SECRET, wait_until
 
 SETTINGS = """
 import os
@@ -64,25 +60,18 @@ def test_staff_see_the_cluster_and_the_runbooks_line_brings_the_other_pages_back
     options = {"peers": peers, "secret": SECRET, "compatibility": "postgresql"}
     settings = SETTINGS + blocks("whole-stack.md", "python")[0]
     settings += f'DATABASES["default"]["OPTIONS"] |= {options} | {{"node": NODE}}\n'
-    (tmp_path / "settings.py").write_text(settings)
-    (tmp_path / "pages.py").write_text(PAGES)
-    environment = {**os.environ, "PYTHONPATH": f"{tmp_path}:{ROOT}", "DJANGO_SETTINGS_MODULE": "settings"}
-    manage = [sys.executable, "-m", "django"]
+    site = Site(tmp_path, files={"settings.py": settings, "pages.py": PAGES}, deadline=180)
 
     def on_survivor(code):
         code = f"from django.test import Client\nbrowser = Client(raise_request_exception=False)\n{code}"
-        variables = {**environment, "NODE": peers[0]}
-        said = subprocess.check_output([*manage, "shell", "-c", code], env=variables, text=True, timeout=180)
-        return said.splitlines()[-1]
+        return site.shell(code, NODE=peers[0]).splitlines()[-1]
 
-    with ExitStack() as stack:
-        for peer in peers:
-            node = stack.enter_context(subprocess.Popen([*manage, "raft", "node"], env={**environment, "NODE": peer}))
-            stack.callback(node.kill)
+    with site:
+        _, node = (site.start("raft", "node", NODE=peer) for peer in peers)
         wait_until("both nodes run", lambda: len(list(tmp_path.glob("*/db.sqlite3"))) == 2, 60)
         visit = VISIT.format(session=on_survivor(LOG_IN))
-        node.kill()
+        node.close()
         assert on_survivor(visit) == "503 503 200 200 200 200"
         (line,) = blocks("runbook.md", "python")
-        (tmp_path / "settings.py").write_text(settings + line)
+        site.append("settings.py", line)
         assert on_survivor(visit) == "503 200 200 200 200 200"

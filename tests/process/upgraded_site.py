@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 import subprocess
 import sys
@@ -17,6 +16,7 @@ from typing import Any
 from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
 from tests.support.ports import free_ports
+from tests.support.sites import Site
 
 DEADLINE = 120.0
 DEPENDENCIES = (
@@ -207,78 +207,47 @@ def link_dependencies(folder: Path) -> None:
                 (folder / name).symlink_to(packages / name)
 
 
-class Machine:
+class Machine(Site):
     """A copy of the project with a virtual environment, which runs a web server and the node as a sidecar."""
 
     def __init__(self, folder: Path, wheel: Path, options: dict[str, Any]) -> None:
         self.address: str = options["node"]
-        self._folder = folder
-        self._python = folder / "venv" / "bin" / "python"
-        self._environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
-        self._processes: list[subprocess.Popen[bytes]] = []
+        files = {**PROJECT, "options.json": json.dumps(options)}
+        super().__init__(folder, python=folder / "venv/bin/python", files=files, path=(), deadline=DEADLINE)
         self.failures: list[str] = []  # the requests that the web server answered with an error
         (self._port,) = free_ports(1)
-        for name, text in {**PROJECT, "options.json": json.dumps(options), "log": ""}.items():
-            (folder / name).parent.mkdir(parents=True, exist_ok=True)
-            (folder / name).write_text(text)
         venv.create(folder / "venv", symlinks=True)
         self.packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(folder / "venv")}))
         link_dependencies(self.packages)
         self.install(wheel)
 
     def install(self, *words: str | Path) -> None:
-        pip("--python", self._python, "install", "--no-index", "--no-compile", *words)
+        pip("--python", self.python, "install", "--no-index", "--no-compile", *words)
 
     def configure(self, options: dict[str, Any]) -> None:
         """Add options to the settings, for the processes that start from now on."""
-        file = self._folder / "options.json"
+        file = self.folder / "options.json"
         file.write_text(json.dumps(json.loads(file.read_text()) | options))
 
     def start_node(self) -> None:
-        hosting = f"hosting {self.address} ("
-        before = self.log().count(hosting)
-        self._start("raft", "node")
         # A command or web server that started first would host the node instead of the sidecar.
-        eventually(lambda: self.log().count(hosting) > before, "the sidecar hosts the node", DEADLINE)
+        self.start("raft", "node").wait_for(re.escape(f"hosting {self.address} ("))
 
-    def start(self) -> None:
+    def serve(self) -> None:
         self.start_node()
-        self._start("runserver", "--noreload", f"127.0.0.1:{self._port}")
+        self.start("runserver", "--noreload", f"127.0.0.1:{self._port}")
 
     def start_job(self) -> None:
         """Begin a transaction that saves orders slowly, until :meth:`finish_job`."""
-        (self._folder / "hurry").unlink(missing_ok=True)
-        before = self.log().count("the job has begun")
-        self._start("shell", "--command", "import shop.job")
-        eventually(lambda: self.log().count("the job has begun") > before, "the job begins", DEADLINE)
+        (self.folder / "hurry").unlink(missing_ok=True)
+        self.start("shell", "--command", "import shop.job").wait_for("the job has begun")
 
     def finish_job(self) -> int:
         """Let the job save many more orders as fast as it can. Return the number that it has committed."""
-        (self._folder / "hurry").touch()
-        assert self._processes.pop().wait(scaled(DEADLINE)) == 0
-        return int(re.findall(r"the job has committed (\d+) orders", self.log())[-1])
+        (self.folder / "hurry").touch()
+        return int(re.findall(r"the job has committed (\d+) orders", self.started[-1].finish())[-1])
 
-    def stop(self) -> None:
-        while self._processes:
-            self._processes[-1].terminate()
-            self._processes[-1].wait(scaled(DEADLINE))
-            self._processes.pop()
-
-    def kill(self) -> None:
-        for process in self._processes:
-            process.kill()
-            process.wait()
-
-    def run(self, *words: str, exit_status: int = 0) -> str:
-        """Run a management command, assert that the exit status is ``exit_status``, and return the output."""
-        command = [str(self._python), "manage.py", *words]
-        done = subprocess.run(
-            command, cwd=self._folder, env=self._environment, capture_output=True, text=True, check=False
-        )
-        assert done.returncode == exit_status, done.stdout + done.stderr
-        return done.stdout
-
-    def status(self) -> dict[str, Any]:
+    def served_status(self) -> dict[str, Any]:
         found: dict[str, Any] = eventually(lambda: self.ask("GET", "/status"), "it tells its status", DEADLINE)
         return found
 
@@ -297,11 +266,4 @@ class Machine:
 
     def log(self) -> str:
         """Return the output of the machine's processes, without the lines for successful requests."""
-        return "\n".join(line for line in (self._folder / "log").read_text().splitlines() if '" 200 ' not in line)
-
-    def _start(self, *words: str) -> None:
-        command = [str(self._python), "manage.py", *words]
-        with (self._folder / "log").open("ab") as log:
-            self._processes.append(
-                subprocess.Popen(command, cwd=self._folder, env=self._environment, stdout=log, stderr=log)
-            )
+        return "\n".join(line for line in super().log().splitlines() if '" 200 ' not in line)

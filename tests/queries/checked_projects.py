@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from tests.support.projects import Project
+from tests.support.sites import Site
 
 SETTINGS = """
 SECRET_KEY, USE_TZ, DEFAULT_AUTO_FIELD = "x" * 50, True, "django.db.models.AutoField"
@@ -19,16 +19,13 @@ from django.db import migrations, models
 """
 
 
-def site(folder: Path, models: str) -> Project:
-    (folder / "shop").mkdir()
-    (folder / "shop/__init__.py").touch()
-    (folder / "shop/models.py").write_text(IMPORTS + models)
-    (folder / "base.py").write_text(SETTINGS)
-    (folder / "manage.py").write_text("from django.core.management import *\nexecute_from_command_line()")
-    return Project(folder, "base")
+def site(folder: Path, models: str) -> Site:
+    return Site(
+        folder, "base", files={"shop/__init__.py": "", "shop/models.py": IMPORTS + models, "base.py": SETTINGS}
+    )
 
 
-def messages(project: Project) -> dict[str, str]:
+def messages(project: Site) -> dict[str, str]:
     found = project.shell(
         "from django.core.checks import run_checks\nfor each in run_checks(): print(each.id, each.msg)"
     )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from tests.support.projects import Project
+from tests.support.sites import Site
 
 SETTINGS = """
 SECRET_KEY, INSTALLED_APPS, MEDIA_ROOT = "x", ["django_raftsqlite", "shop"], "media"
@@ -37,15 +37,11 @@ STEPS = [
 ]
 
 
-def project(folder: Path, database: dict[str, Any], steps: list[str], model: str = "") -> Project:
-    (folder / "shop/migrations").mkdir(parents=True)
-    files = {"base": SETTINGS.format(database), "shop/models": model, "shop/migrations/__init__": ""}
+def project(folder: Path, database: dict[str, Any], steps: list[str], model: str = "") -> Site:
+    files = {"base.py": SETTINGS.format(database), "shop/models.py": model, "shop/migrations/__init__.py": ""}
     for number, step in enumerate(steps, 1):
-        files[f"shop/migrations/000{number}_step"] = MIGRATION.format(
-            [("shop", f"000{number - 1}_step")][: number - 1], step
-        )
-    for name, text in files.items():
-        (folder / f"{name}.py").write_text(text)
-    site = Project(folder, "base")
+        dependencies = [("shop", f"000{number - 1}_step")][: number - 1]
+        files[f"shop/migrations/000{number}_step.py"] = MIGRATION.format(dependencies, step)
+    site = Site(folder, "base", files=files)
     site.use("old")
     return site

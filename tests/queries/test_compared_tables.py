@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import random
 import re
-import subprocess
-import sys
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -329,11 +327,8 @@ def _written_fields(state: ProjectState) -> int:
 
 def test_the_trial_migrate_and_the_check_print_the_same_mending_migration(tmp_path: Path) -> None:
     def manage(*words: str) -> tuple[int, str]:
-        command = [sys.executable, "-m", "django", *words]
-        done = subprocess.run(
-            command, cwd=tmp_path, env=site.environment, capture_output=True, text=True, check=False
-        )
-        return done.returncode, done.stdout + done.stderr
+        done = site.manage(*words, status=None)
+        return done.status, done.with_stderr
 
     field = "models.IntegerField(null=True, unique=True)"
     steps = [

@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 import random
 import sqlite3
-import subprocess
-import sys
 import threading
 import uuid
 from collections.abc import Callable
@@ -38,13 +36,13 @@ from django_raftsqlite.postgresql.inverted.declarations import is_served
 from django_raftsqlite.sqlite.service_tables import INVERTED
 from tests.process.cluster import wait_until
 from tests.support.deadlines import scaled
-from tests.support.ports import free_ports
 from tests.support.seeds import SOAK, choose_seed
+from tests.support.sites import Site
 
 from .checked_projects import SWITCH, site
 from .databases import as_default, node_that_speaks
 from .indexed import SMALL, History, compare, create, document_model, model_with, run
-from .members import ROOT, SETTINGS
+from .members import three_members
 from .posts import build, created, migrate, node, post_model, posts, tagged, uses_index
 
 __all__ = ["node", "posts"]
@@ -98,25 +96,16 @@ def test_a_history_fails_if(node: Gateway, mutation: str, tmp_path: Path, monkey
 
 @pytest.mark.timeout(1800)
 def test_an_index_changes_no_answer_on_three_members_that_are_killed(tmp_path: Path) -> None:
-    peers, chance = [f"127.0.0.1:{port}" for port in free_ports(3)], random.Random(choose_seed())
-    logs = [tmp_path / f"{member}.log" for member in range(3)]
+    members, chance = three_members(tmp_path, ["django.contrib.postgres"]), random.Random(choose_seed())
 
-    def start(member: int) -> subprocess.Popen[bytes]:
-        options = {"node": peers[member], "peers": peers, "secret": "s" * 32, "compatibility": "postgresql"}
-        settings = SETTINGS % (str(tmp_path / f"{member}.sqlite3"), options, ["django.contrib.postgres"])
-        (tmp_path / f"member{member}.py").write_text(settings)
+    def start(member: Site) -> None:
         code = f"from tests.queries.indexed import *; run_member({chance.getrandbits(32)}, {str(tmp_path)!r})"
-        words = [sys.executable, "-m", "django", "shell", "-v0", "-c", code, "--settings", f"member{member}"]
-        environment = {**os.environ, "PYTHONPATH": f"{tmp_path}{os.pathsep}{ROOT}"}
-        with logs[member].open("a") as log:
-            process = stack.enter_context(subprocess.Popen(words, env=environment, stdout=log, stderr=log))
-        stack.callback(process.kill)
-        return process
+        member.start("shell", "-v0", "-c", code)
 
     def searches() -> list[int]:
-        texts = [log.read_text() for log in logs]
-        for process, text in zip(members, texts, strict=True):
-            assert process.poll() is None, text[-5000:]
+        texts = [member.log() for member in members]
+        for member, text in zip(members, texts, strict=True):
+            assert member.started[-1].running, text[-5000:]
             assert "suspect" not in text and "not kept up" not in text, text[-5000:]
         return [text.count("narrowed") for text in texts]
 
@@ -125,12 +114,12 @@ def test_an_index_changes_no_answer_on_three_members_that_are_killed(tmp_path: P
         wait_until("all members use indexes", lambda: min(map(int.__sub__, searches(), before)) >= 4, 90)
 
     with ExitStack() as stack:
-        members = [start(member) for member in range(3)]
+        for member in members:
+            start(stack.enter_context(member))
         for kill in range(STEPS // 25):
             await_searches()
-            members[kill % 3].kill()
-            members[kill % 3].wait()
-            members[kill % 3] = start(kill % 3)
+            members[kill % 3].close()
+            start(members[kill % 3])
         await_searches()
 
 

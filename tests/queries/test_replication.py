@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import subprocess
 import sys
 import sysconfig
 from collections import Counter
@@ -16,10 +15,10 @@ import pytest
 from tests.django_suite.environment import Interpreter, NoInterpreter, find_interpreter, run
 from tests.process.cluster import wait_until
 from tests.support.deadlines import scaled
-from tests.support.ports import free_ports
 from tests.support.seeds import SOAK, choose_seed
+from tests.support.sites import ROOT, Output
 
-from .members import ROOT, SETTINGS
+from .members import three_members
 
 WRITES = int(os.environ.get("RAFTSQLITE_WRITES", "5000" if SOAK else "150"))
 
@@ -59,40 +58,24 @@ def test_three_members_stay_equal(tmp_path: Path) -> None:
     pins = [f"{name}=={version(name)}" for name in ("apsw", "msgpack")]
     wheels = ["--python-version", other.name, "--only-binary", ":all:", "--no-deps"]
     run(sys.executable, "-m", "pip", "install", *wheels, "--no-compile", "--target", compiled, *pins)
-    peers = [f"127.0.0.1:{port}" for port in free_ports(3)]
+    members = three_members(tmp_path, [], collation="en_US", timeout=scaled(20), election_timeout=3)
+    members[2].python = other.path
+    members[2].import_from(ROOT, compiled, sysconfig.get_path("purelib"))
 
-    def django(member: int, *words: str, apps: tuple[str, ...] = ()) -> dict[str, object]:
-        options = {"node": peers[member], "peers": peers, "secret": "s" * 32, "compatibility": "postgresql"}
-        options |= {"collation": "en_US", "timeout": scaled(20), "election_timeout": 3}
-        module = f"settings_{member}_{len(apps)}"
-        (tmp_path / f"{module}.py").write_text(SETTINGS % (str(tmp_path / f"{member}.sqlite3"), options, apps))
-        path = [tmp_path, ROOT, *([compiled, sysconfig.get_path("purelib")] if member == 2 else [])]
-        return {
-            "args": [other.path if member == 2 else sys.executable, "-m", "django", *words, "--settings", module],
-            "env": {**os.environ, "PYTHONPATH": os.pathsep.join(map(str, path))},
-            "text": True,
-        }
-
-    def verification() -> subprocess.CompletedProcess[str] | None:
-        assert all(node.poll() is None for node in nodes), (tmp_path / "nodes.log").read_text()
-        done = subprocess.run(**django(0, "raft", "verify"), capture_output=True, check=False)
-        return None if done.returncode == 2 else done
+    def verification() -> list[Output]:
+        assert all(node.running for node in nodes), [node.output for node in nodes]
+        done = members[0].manage("raft", "verify", status=None)
+        return [] if done.status == 2 else [done]
 
     with ExitStack() as stack:
-        log = stack.enter_context((tmp_path / "nodes.log").open("a"))
-        nodes = []
-        for member in range(3):
-            nodes.append(
-                stack.enter_context(subprocess.Popen(**django(member, "raft", "node"), stdout=log, stderr=log))
-            )
-            stack.callback(nodes[-1].kill)
+        nodes = [stack.enter_context(member).start("raft", "node") for member in members]
         wait_until("all members answer", verification, 90, every=1)
-        code = f"from {__name__} import write; write({choose_seed()}, {WRITES})"
-        apps = ("django.contrib.contenttypes", "django.contrib.postgres", "tests.queries")
-        written = subprocess.run(**django(0, "shell", "-v0", "-c", code, apps=apps), capture_output=True, check=False)
-        assert written.returncode == 0, written.stderr
-        assert int(written.stdout) > WRITES / 2
-        verified = wait_until("all members answer", verification, 90, every=1)
-        assert verified.returncode == 0, verified.stdout
+        apps = ["django.contrib.contenttypes", "django.contrib.postgres", "tests.queries"]
+        members[0].use("writing", f"INSTALLED_APPS += {apps}")
+        written = members[0].shell(f"from {__name__} import write; write({choose_seed()}, {WRITES})")
+        assert int(written) > WRITES / 2
+        members[0].use("verifying")
+        (verified,) = wait_until("all members answer", verification, 90, every=1)
+        assert verified.status == 0, verified
     # A member whose result differs would copy the others' database, and then be equal again.
-    assert "suspect" not in (tmp_path / "nodes.log").read_text()
+    assert not any("suspect" in node.output for node in nodes)

@@ -5,15 +5,13 @@ from __future__ import annotations
 import json
 import re
 import signal
-import subprocess
-import sys
 from collections.abc import Mapping
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
 from django_raftsqlite.http.limits import MAX_READ_SECONDS
-from tests.process.cluster import TESTPROJECT, node_environment, wait_until
+from tests.process.cluster import node_site, wait_until
 from tests.support.ports import free_range
 
 from .deadlines import scaled
@@ -29,14 +27,12 @@ class HTTPServer:
     """
 
     def __init__(self, folder: Path, bind: str | None = None, settings: Mapping[str, Any] | None = None) -> None:
-        self._log = folder / "http.log"
         self._bind = bind or f"127.0.0.1:{free_range(1)}"
-        self._settings = settings or {"NAME": str(folder / "db.sqlite3")}
-        self._process: subprocess.Popen[bytes] | None = None
+        self._site = node_site(settings or {"NAME": str(folder / "db.sqlite3")}, deadline=20)
         self.port = 0
 
     def __enter__(self) -> HTTPServer:
-        if self._process is None:
+        if not self._site.started:
             self.start()
         try:
             self.port = wait_until("the server listens", self._listens)
@@ -50,31 +46,19 @@ class HTTPServer:
 
     def start(self) -> None:
         """Start the server process without waiting for the server to listen."""
-        with self._log.open("wb") as log:
-            self._process = subprocess.Popen(
-                [sys.executable, "manage.py", "raft", "http", "--bind", self._bind],
-                cwd=TESTPROJECT,
-                env=node_environment(self._settings),
-                stdout=log,
-                stderr=log,
-            )
+        self._site.start("raft", "http", "--bind", self._bind)
 
     @property
     def pid(self) -> int:
-        assert self._process is not None
-        return self._process.pid
+        return self._site.started[-1].pid
 
     def kill(self) -> None:
         """Kill the server with SIGKILL, and wait for the process to exit."""
-        assert self._process is not None
-        self._process.kill()
-        self._process.wait()
+        self._site.close()
 
     def stop(self, number: signal.Signals = signal.SIGTERM) -> int:
         """Send a signal to the server, wait for the process to exit, and return the exit status."""
-        assert self._process is not None
-        self._process.send_signal(number)
-        return self._process.wait(TIMEOUT)
+        return self._site.started[-1].end(number)
 
     def ask(self, path: str, *statements: Any, **headers: str) -> tuple[int, Any]:
         """Send a GET request, or a POST request if there are statements, and return the status and the body.
@@ -95,7 +79,7 @@ class HTTPServer:
         return response.status, json.loads(text) if text.startswith("{") else text
 
     def _listens(self) -> int | None:
-        said = self._log.read_text()
-        assert self._process is not None and self._process.poll() is None, said
-        found = re.search(r"http://127\.0\.0\.1:(\d+)", said)
+        process = self._site.started[-1]
+        assert process.running, process.output
+        found = re.search(r"http://127\.0\.0\.1:(\d+)", process.output)
         return None if found is None else int(found[1])

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import os
 import re
+import signal
 import subprocess
 import threading
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
-
-import pytest
 
 from .deadlines import scaled
 
@@ -38,9 +38,10 @@ class Printing:
             command,
             cwd=folder,
             env={**os.environ, **environment},
+            stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
-            text=True,
+            errors="replace",
             start_new_session=own_session,
         )
         self._reader = threading.Thread(target=self._read)
@@ -50,6 +51,20 @@ class Printing:
     def pid(self) -> int:
         """The process id."""
         return self._process.pid
+
+    @property
+    def running(self) -> bool:
+        """Whether the process has not exited yet."""
+        return self._process.poll() is None
+
+    @property
+    def output(self) -> str:
+        """All lines so far."""
+        return "\n".join(self.lines)
+
+    def tail(self) -> str:
+        """Return the command and its last lines, for the report of a failed test."""
+        return "\n".join([f"--- {self._process.args}"[:200], *self.lines[-80:]])
 
     def _read(self) -> None:
         assert self._process.stdout is not None
@@ -64,12 +79,27 @@ class Printing:
                 if re.search(pattern, line):
                     return line
             if ended or time.monotonic() > end:
-                return pytest.fail(f"no {pattern!r} in:\n" + "\n".join(self.lines))
+                raise AssertionError(f"no {pattern!r} in:\n{self.output}")
             time.sleep(0.01)
+
+    def signal(self, number: int) -> None:
+        """Send a signal, if the process still runs."""
+        self._process.send_signal(number)
+
+    def kill_group(self) -> None:
+        """Kill a process with its own session, and its children."""
+        with suppress(ProcessLookupError):
+            os.killpg(self.pid, signal.SIGKILL)
+        self.close()
+
+    def finish(self, status: int = 0) -> str:
+        """Wait for the process to exit, assert the exit status, and return the output."""
+        assert (ended := self.wait()) == status, f"status {ended}\n{self.output}"
+        return self.output
 
     def end(self, number: int) -> int:
         """Send a signal, wait for the process to exit, and return the exit status."""
-        self._process.send_signal(number)
+        self.signal(number)
         return self.wait()
 
     def wait(self) -> int:
@@ -84,8 +114,7 @@ class Printing:
 
     def close(self) -> None:
         """Kill the process if still running, and close the output pipe. Repeated calls are allowed."""
-        if self._process.poll() is None:
-            self._process.kill()
+        self._process.kill()
         self.wait()
         assert self._process.stdout is not None
         self._process.stdout.close()

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
-
 import pytest
 from django.db import IntegrityError, OperationalError, connection, migrations, models
 from django.db.migrations.state import ProjectState
 
-from tests.support.projects import Project, block
+from tests.support.projects import block
+from tests.support.sites import Site
 
 SETTINGS = """
 SECRET_KEY, INSTALLED_APPS = "x", ["django_raftsqlite", "shop"]
@@ -27,20 +25,16 @@ TEST = "from django.test import TestCase\nclass Test(TestCase):\n    def test(se
 
 @pytest.mark.slow
 def test_migrate_and_test_name_the_migration_and_both_work_after_the_manuals_change(tmp_path) -> None:
-    site, path = Project(tmp_path, "base"), tmp_path / "shop/migrations/0001_restart.py"
-    path.parent.mkdir(parents=True)
-    for name, text in {"base": SETTINGS, "test_it": TEST, "shop/migrations/__init__": ""}.items():
-        (tmp_path / f"{name}.py").write_text(text)
-    site.use("conf")
+    site = Site(tmp_path, files={"settings.py": SETTINGS, "test_it.py": TEST, "shop/migrations/__init__.py": ""})
+    path = tmp_path / "shop/migrations/0001_restart.py"
     path.write_text(MIGRATION.format(function=UNGUARDED))
     for verb in ("migrate", "test"):
-        words = [sys.executable, "-m", "django", verb]
-        done = subprocess.run(words, cwd=tmp_path, env=site.environment, capture_output=True, text=True, check=False)
-        assert done.returncode == 1 and ("Traceback" in done.stderr) == (verb == "test")
+        done = site.manage(verb, status=1)
+        assert ("Traceback" in done.stderr) == (verb == "test")
         assert "the migration shop.0001_restart" in done.stderr and f"Edit {path}" in done.stderr
     path.write_text(MIGRATION.format(function=block("migrations-reference.md", "skip_ids")))
     for verb in ("migrate", "test"):
-        site.run("-m", "django", verb)
+        site.manage(verb)
 
 
 class Numbers(models.Field):

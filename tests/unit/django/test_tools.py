@@ -14,7 +14,8 @@ from django.db.utils import ConnectionHandler
 
 from django_raftsqlite import base
 from django_raftsqlite.node.registry import close_node
-from tests.support.projects import Project, block
+from tests.support.projects import block
+from tests.support.sites import Site
 
 
 def register(connection):
@@ -131,7 +132,7 @@ print(json.dumps([(span.name, span.parent and names[span.parent.span_id], dict(s
 @pytest.mark.slow
 def test_the_lines_that_a_check_asks_for_make_opentelemetry_trace_each_query(tmp_path):
     (tmp_path / "base.py").write_text(SETTINGS)
-    project = Project(tmp_path, "base")
+    project = Site(tmp_path, "base")
     project.use("untraced")
     checked = "import django; django.setup(); from django.core import checks; print(*checks.run_checks())"
     warning, recipe = project.run("-c", checked).split("#traces):\n")
