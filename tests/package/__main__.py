@@ -70,7 +70,9 @@ def look_into(wheel: Path, sdist: Path) -> None:
     assert not missing, f"not packed: {missing}"
     strange = {name.partition("/")[0] for name in in_wheel if ".dist-info/" not in name} - {"django_raftsqlite"}
     assert not strange, f"in the wheel, and nobody's to install: {strange}"
-    unwanted = [name for name in in_sdist if re.search(r"(^|/)(\.venv|__pycache__|_build)(/|$)|\.sqlite3", name)]
+    unwanted = [
+        name for name in in_sdist if re.search(r"(^|/)(\.venv|__pycache__|_build)(/|$)|\.sqlite3|\.whl$", name)
+    ]
     assert not unwanted, f"in the sdist: {unwanted}"
 
 

@@ -43,8 +43,8 @@ FIXTURES = Path(__file__).parents[1] / "fixtures"
 EXPECTED = {path.parent.name: json.loads(path.read_text()) for path in sorted(FIXTURES.glob("*/expected.json"))}
 FORMATS = [release for release, sets in EXPECTED.items() if "one" in sets]
 PRESENT = Path(__file__).parents[2]
-(FIRST,) = FIXTURES.glob("format1/*.whl")
-(FOURTH,) = FIXTURES.glob("format4/*.whl")
+FIRST = FIXTURES / "format1/django_raftsqlite-0.1.0-py3-none-any.whl"
+FOURTH = FIXTURES / "format4/django_raftsqlite-0.2.0-py3-none-any.whl"
 
 ALONE = ("localhost", "localhost", "")
 
