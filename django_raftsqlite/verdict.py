@@ -299,6 +299,9 @@ def _of_members(status: NodeStatus) -> Iterator[Finding]:
             "transactions, delete other files, or enlarge the disks.",
             grave=True,
         )
+    hashes = {(found["index"], found["digest"]) for m in members if (found := m.get("verified")) and found["digest"]}
+    if len(hashes) > len(dict(hashes)):
+        yield Finding("The last `raft verify` found members with different content. Run it again to see which.", True)
     for member in members:
         yield from _of_member(member, own=member["address"] == status["node"])
 

@@ -8,7 +8,7 @@ from enum import IntEnum
 from io import BufferedIOBase
 from math import inf
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
+from typing import IO, TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, runtime_checkable
 
 from ..common.encryption import NO_KEY, KeyFile
 from ..common.protocols import NEWEST, OLDEST
@@ -112,6 +112,17 @@ class Discovery(Protocol):
 
     def __str__(self) -> str:
         """Return a description of the source for messages."""
+
+
+@runtime_checkable
+class FollowedCluster(Protocol):
+    """The interface through which a following cluster, such as the cache's, finds the leader of the main cluster."""
+
+    def leader(self) -> str | None:
+        """Return the address of this cluster's node on the machine where the other cluster has its leader.
+
+        This method may block, and may raise any exception.
+        """
 
 
 @dataclass(frozen=True, slots=True)

@@ -77,7 +77,7 @@ from .start.clock_file import ClockFile
 from .start.facts import handshake_facts, sqlite_build
 from .start.lock import FolderLock
 from .start.members_file import is_alone
-from .start.startup import open_machine, raft_config
+from .start.startup import open_machine, raft_config, refuse_second_cluster
 from .status.busy import Busy
 from .status.delays import Delays
 from .status.report import Report
@@ -318,7 +318,9 @@ class HostedNode(Calls):
         by_prefix = sorted(self._parts, key=lambda part: len(part.prefix or ""))  # the longest prefix wins
         self._receivers = {kind: p for p in by_prefix for kind in TYPES if p.prefix and kind.startswith(p.prefix)}
         if suspect is not None:
-            self._file_health.distrust(suspect, digest=self._note.digest)
+            self._file_health.distrust(suspect, digest=self._note.known.digest if self._note.known else b"")
+        if (lost := self._note.lost) is not None:
+            applier.digests.expected[lost.applied] = lost.digest, partial(self._rebuilt_differently, lost.digest)
         self._note.begin()
         machine.file.observe_checkpoints(self._note.written_back)
 
@@ -338,6 +340,7 @@ class HostedNode(Calls):
         self._applier.start()
         try:
             self._driver.start()
+            refuse_second_cluster(self.config, self._driver.config, self.view.members)
         except (OSError, ValueError, LogFault) as error:
             self.close()
             cure = f". {how_to_load(self.config)}" if isinstance(error, StateMismatch) else ""
@@ -381,6 +384,7 @@ class HostedNode(Calls):
         self._events.close(OBSERVER_TIMEOUT_SECONDS)
         self._sqlite_move.backups.close(OBSERVER_TIMEOUT_SECONDS)
         if (self.failed is None or (self.reopens and not self._applier.guard.halted)) and self.suspect is None:
+            self._note.disputed = bool(self._divergence.differs)
             self._note.keep(self._applier.file_identity)
         self._lock.release()
         self._closed = True
@@ -542,7 +546,11 @@ class HostedNode(Calls):
     def _tick_preference(self, tick: Tick) -> None:
         self._preference.tick(*tick, at_work=self._report.at_work() is not None)
         self._update_successors()
-        self._driver.allow_promotion(promotable(tick.reports))
+        ready = promotable(tick.reports)
+        if self.suspect is None and self._health.stuck is None:
+            # Newcomers that replay the log with other results could outvote the members that have the data.
+            ready &= self._divergence.agreeing(tick)
+        self._driver.allow_promotion(ready)
 
     def _tick_telemetry(self, tick: Tick) -> None:
         self._slow_reads.tick(tick.view.members.by_address.keys() - {self.config.address}, tick.reports)
@@ -621,6 +629,19 @@ class HostedNode(Calls):
         if stuck is not None and stuck.tries == 1:
             self._driver.call(self._decline_to_lead)
         self._driver.call(self._driver.set_stuck, index)
+
+    def _rebuilt_differently(self, digest: bytes) -> None:
+        reason = (
+            f"{self.config.name.name} was rebuilt from the log, but differs from the lost file, as after a change of "
+            "SQLite or of a SQL function"
+        )
+        if self.alone():
+            reason += f". Stop the node, and put a backup in its place, or keep it. Then delete {self.config.folder}"
+            reason += "/suspect.json"
+        self._file_health.mark.set(
+            reason, digest=digest.hex()
+        )  # even if alone: a restart is no consent
+        self.distrust(reason)
 
     def on_aborted(self, abort: Abort) -> None:
         address = self.config.address

@@ -296,6 +296,30 @@ def test_a_file_that_was_deleted_is_made_again_from_a_log_that_has_everything(
     assert "delete both" in caplog.text
 
 
+def test_a_file_that_the_log_rebuilds_differently_is_served_only_on_request(config: NodeConfig) -> None:
+    """A function has changed its meaning since the write, as may a new SQLite."""
+    meaning = [1]
+
+    def register(registry: Any) -> None:
+        registry.create_function("f", 0, lambda: meaning[0], deterministic=True)
+
+    config = replace(config, registrars=(register,))
+    with closing(ProcessNode(config)) as node:
+        write(node, "CREATE TABLE t(x)")
+        write(node, "INSERT INTO t VALUES (f())")
+    meaning[0] = 2
+    config.name.unlink()
+    for _ in range(2):  # a supervisor restarts the node
+        with closing(ProcessNode(config)) as node:
+            eventually(lambda node=node: "suspect.json" in (node.status()["reason"] or ""), "it stops itself", 5)
+            with pytest.raises(OperationalError, match="differs from the lost file"):
+                read(node, ALL)
+    (config.folder / "suspect.json").unlink()
+    with closing(ProcessNode(config)) as node:
+        write(node, "INSERT INTO t VALUES (3)")
+        assert read(node, ALL) == [(2,), (3,)]
+
+
 def test_a_file_that_was_deleted_is_missed_where_the_log_does_not_have_everything(
     config: NodeConfig, start: Open
 ) -> None:

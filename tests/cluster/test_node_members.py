@@ -21,7 +21,11 @@ from django_raftsqlite.management.text import render
 from django_raftsqlite.node.api import NodeConfig, TLSFiles
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.start import members_file as roster
+from django_raftsqlite.node.start.adoption import open_log
 from django_raftsqlite.node.start.recovery import plan_recovery, readdress
+from django_raftsqlite.node.start.startup import raft_config
+from django_raftsqlite.raft.member.bootstrap import check_members
+from django_raftsqlite.verdict import findings_of
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, statement
 from tests.support.ports import free_ports
 
@@ -435,3 +439,119 @@ def test_a_node_with_copied_settings_and_another_clusters_name_stays_outside(tmp
         inside = newcomer(trio, group="shop")
         eventually(lambda: trio.configs[inside].address in roles(trio), "a node with the name is admitted")
         assert len(roles(trio)) == 4
+
+
+def alone(trio: InProcessNodes) -> InProcessNodes:
+    trio.leader()
+    trio.nodes[0].submit(statement("CREATE TABLE t (n)"), {}, solo=False, timeout=10)
+    trio.quiet()
+    return trio
+
+
+def findings(node: ProcessNode) -> str:
+    return " ".join(each.text for each in findings_of(node.status(), 0, needs_backup=False))
+
+
+@pytest.mark.parametrize(("trio", "option"), [("certificates", "join"), ("secret", "peers")], indirect=["trio"])
+def test_a_directory_that_began_standalone_is_no_second_cluster_beside_the_named_one(
+    trio: InProcessNodes, option: str
+) -> None:
+    """As when `migrate` has run on a new machine before it had its settings."""
+    name, (port,) = trio.configs[0].name.with_name("new.sqlite3"), free_ports(1)
+    with closing(ProcessNode(NodeConfig(name, "localhost", ("localhost",)))) as node:
+        node.submit(statement("CREATE TABLE t (n)"), {}, solo=False, timeout=10)
+    address = f"127.0.0.1:{port}"
+    named = {"peers": (), "join": trio.peers} if option == "join" else {"peers": (*trio.peers, address)}
+    config = replace(trio.configs[0], name=name, address=address, **named)
+    with closing(ProcessNode(config)) as node, pytest.raises(OperationalError, match="a cluster of its own"):
+        node.backend()
+    trio.close()
+    with closing(ProcessNode(config)) as node:  # the others may be yet to join it
+        eventually(lambda: "a cluster of its own" in findings(node), "the status says so")
+
+
+def test_a_newcomer_that_restarts_with_the_start_of_the_log_does_not_take_the_first_members_place(
+    tmp_path: Path,
+) -> None:
+    with secured_cluster(tmp_path, 1, "secret") as trio:
+        first = alone(trio).host(0)._driver.view.members
+        number = newcomer(trio)
+        eventually(lambda: is_voter(trio, number), "it has joined")
+        config = trio.configs[number]
+        trio.close()
+        with open_log(config) as log:
+            log.forget_members()
+            log.found(first)
+            check_members(raft_config(config, 1, unlogged=0), log)
+            assert log.members.voters == first.voters
+
+
+def test_a_newcomer_that_replays_the_log_differently_never_votes_with_that_result(tmp_path: Path) -> None:
+    """Two such members would outvote the only one that has the data, as after a function has changed."""
+    meaning = [1]
+
+    def register(registry: Any) -> None:
+        registry.create_function("f", 0, lambda: meaning[0], deterministic=True)
+
+    with secured_cluster(tmp_path, 1, "secret", registrars=(register,), on_divergence="stop") as trio:
+        alone(trio).nodes[0].submit(statement("INSERT INTO t VALUES (f())"), {}, solo=False, timeout=10)
+        meaning[0] = 2
+        numbers = [newcomer(trio, join=trio.peers[:1]) for _ in range(2)]
+        eventually(lambda: any(node.status()["suspect"] for node in trio.nodes), "the difference is found")
+        eventually(lambda: all(trio.nodes[each].status()["suspect"] for each in numbers), "both are suspect", 5)
+        assert [roles(trio)[trio.peers[each]] for each in numbers] == ["newcomer"] * 2
+        assert read(trio.nodes[0], "SELECT n FROM t") == [(1,)]
+
+
+@both_credentials
+def test_members_that_run_without_their_data_do_not_prevent_a_recovery(trio: InProcessNodes) -> None:
+    trio.quiet()
+    trio.close()
+    wipe(trio, 1)
+    wipe(trio, 2, peers=(), join=trio.peers[1:2])
+    for number in (1, 2):
+        trio.restart(number)
+    assert "still run" not in plan_recovery(trio.configs[0], trio.peers).text
+
+
+def test_a_file_that_was_edited_since_the_stop_begins_no_new_cluster(trio: InProcessNodes) -> None:
+    """Its node would be suspect, with nobody to copy from."""
+    trio.quiet()
+    trio.close()
+    with closing(sqlite3.connect(trio.configs[0].name)) as connection, connection:
+        connection.execute("INSERT INTO t VALUES (1)")
+    with pytest.raises(OperationalError, match=r"changed since this node was stopped.*No member is healthy"):
+        plan_recovery(trio.configs[0], trio.peers)
+
+
+@pytest.mark.parametrize("recovers", [False, True])
+def test_an_earlier_readdress_does_not_undo_a_later_address(tmp_path: Path, recovers: bool) -> None:
+    with secured_cluster(tmp_path, 1, "secret") as trio:
+        alone(trio).close()
+        second, third = (f"127.0.0.1:{port}" for port in free_ports(2))
+        readdress(replace(trio.configs[0], address=second, peers=(second,)), {trio.peers[0]: second})
+        config = trio.configs[0] = replace(trio.configs[0], address=third, peers=(third,))
+        if recovers:
+            plan_recovery(config, [third]).carry_out()
+        assert [member["address"] for member in trio.restart(0).status()["members"]] == [third]
+        write(trio, 0, 1)
+
+
+@both_credentials
+def test_a_follower_that_asks_for_its_own_removal_hears_that_it_is_done(trio: InProcessNodes) -> None:
+    trio.quiet()
+    number = trio.follower()
+    address = trio.peers[number]
+    assert "no longer" in trio.nodes[number].backend().change_members("remove", address, learner=False, timeout=5)
+
+
+def test_a_difference_that_a_verification_has_found_stays_in_the_status(tmp_path: Path) -> None:
+    """Two members have no majority that could repair one of them."""
+    with secured_cluster(tmp_path, 2, "secret") as trio:
+        alone(trio).nodes[0].submit(statement("INSERT INTO t VALUES ('unspoilt')"), {}, solo=False, timeout=10)
+        trio.settle()
+        stop(trio, 1)
+        name = trio.configs[1].name
+        name.write_bytes(name.read_bytes().replace(b"unspoilt", b"unspoiLt"))
+        trio.restart(1).backend().verify(timeout=10)
+        eventually(lambda: "different content" in findings(trio.nodes[0]), "the status says so", 5)

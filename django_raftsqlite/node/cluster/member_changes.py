@@ -106,6 +106,9 @@ class MemberChangeSender(NodePart):
             if request.verb == "transfer" and view.leader is not None and self._transferred(request, view.leader):
                 self._requests.pop(request.token)
                 request.set(f"{view.leader} leads the cluster")
+            elif (request.verb, request.address) == ("remove", self._address) and self._raft.removed is not None:
+                self._requests.pop(request.token)  # the leader no longer answers this node
+                request.set(f"{self._address} is no longer a member")
             elif now - request.sent_at >= RESEND_INTERVAL_SECONDS and view.leader is not None:
                 request.sent_at = now
                 self._send_request(request, view.leader)

@@ -6,11 +6,10 @@ A cluster that follows another cluster also looks up the followed cluster's lead
 from __future__ import annotations
 
 from math import inf
-from typing import Protocol, runtime_checkable
 
 from ...common.clock import monotonic
 from ...raft.driver import RaftDriver
-from ..api import Discovery, Named
+from ..api import Discovery, FollowedCluster, Named
 from ..interfaces import NodePart, Tick
 from ..threads import Worker
 
@@ -20,17 +19,6 @@ CLOSE_TIMEOUT_SECONDS = 1.0
 SHOWN = 8
 LEADER_VALID_SECONDS = 5.0
 """The time, in seconds, for which a following cluster's node trusts its last lookup of the main cluster's leader."""
-
-
-@runtime_checkable
-class FollowedCluster(Protocol):
-    """The interface through which a following cluster, such as the cache's, finds the leader of the main cluster."""
-
-    def leader(self) -> str | None:
-        """Return the address of this cluster's node on the machine where the other cluster has its leader.
-
-        This method may block, and may raise any exception.
-        """
 
 
 class MemberLookup(NodePart):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections import Counter, OrderedDict
-from collections.abc import Mapping, Set
+from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass, field
 from math import inf
 
@@ -28,15 +28,19 @@ class Digests:
     """A cache of the database's digest (a running hash of all changes) after each recent log entry.
 
     The apply thread adds digests; any thread may read them, and set the index ``kept_from`` which all are kept.
+    ``expected`` maps an index to the digest that it had before, and to a function to call if it now gets another.
     """
 
     def __init__(self) -> None:
         self._kept: OrderedDict[int, bytes] = OrderedDict()
         self.kept_from = inf
+        self.expected: dict[int, tuple[bytes, Callable[[], object]]] = {}
 
     def add(self, index: int, digest: bytes) -> None:
         """Record the digest of the state after the entry ``index``."""
         self._kept[index] = digest
+        if (expected := self.expected.pop(index, None)) and expected[0] != digest:
+            expected[1]()
         while len(self._kept) > KEPT and next(iter(self._kept)) < self.kept_from:
             self._kept.popitem(last=False)
 
@@ -46,7 +50,7 @@ class Digests:
 
     def clear(self) -> None:
         """Forget all digests, because the database's content has been replaced."""
-        self._kept = OrderedDict()
+        self._kept, self.expected = OrderedDict(), {}
 
 
 def majority(votes: Mapping[str, bytes], voters: Set[str]) -> bytes | None:
@@ -99,6 +103,12 @@ class Divergence(NodePart):
     def differs(self) -> dict[str, str]:
         """A description for each member whose digest differs from this node's while no majority can decide."""
         return {peer: reason for peer, (_, reason) in self._differing.items()}
+
+    def agreeing(self, tick: Tick) -> set[str]:
+        """Return the members that have applied the log up to the latest configuration, with this node's results."""
+        since, reports = tick.view.members.index, tick.reports.items()
+        states = {peer: each["state"] for peer, each in reports if _is_healthy(each) and each["applied"] >= since}
+        return {peer for peer, (index, digest) in states.items() if self._digests.get(index) == digest}
 
     def tick(self, tick: Tick) -> None:
         """Compare the digests in the members' recent reports (``heard``) and, on the leader, conduct the vote."""

@@ -40,7 +40,8 @@ class FileNote:
     - ``changed`` describes how the file was changed, replaced or removed while no process hosted the node.
     - ``touched`` is set, to a description, if another program opened the file after the hosting process was killed.
       There is no way to tell whether that program wrote to the file.
-    - ``digest`` is that of the newest state that the main file was known to have, or empty.
+    - ``known`` is the newest state that the main file was known to have. It is ``lost`` if the log rebuilds the file.
+    - ``disputed`` means that another member's state differed at the last stop, so the log may rightly give another.
     - ``new`` means that the node began with an empty file, and has not caught up with the cluster since.
 
     A killed process leaves a -wal file, which SQLite applies to any database file of the matching name. So the note
@@ -56,6 +57,7 @@ class FileNote:
         stored = self._read()
         self.complete = bool(stored and stored["complete"] and (stored["synced"] or stored["boot"] == boot() != ""))
         self.new = bool(stored and stored.get("new"))
+        self.disputed = bool(stored and stored.get("disputed"))
         self._begun = False
         self._expected: Expected | None = None
         self._lock_inode = self._read_lock_inode()
@@ -64,8 +66,8 @@ class FileNote:
         self.left: FileIdentity | None = None
         self.changed: str | None = None
         self.touched: str | None = None
-        known = stored and (stored["whole"] or stored["written"])
-        self.digest: bytes = known.digest if known else b""
+        self.known: FileIdentity | None = stored["whole"] or stored["written"] if stored else None
+        self.lost: FileIdentity | None = None
         if stored is not None:
             self.touched, self.left = stored["touched"], stored["whole"]
             if config.durable or stored["boot"] == boot() != "":
@@ -85,7 +87,8 @@ class FileNote:
             whole = _loaded(stored["whole"])
             whole = None if whole == REPLACED else whole  # earlier releases stored that guess, even for a hard link
             kept = {key: stored[key] for key in ("boot", "complete", "synced", "touched")}
-            kept |= {"new": stored.get("new"), "expected": stored.get("expected") and Expected(*stored["expected"])}
+            kept |= {key: stored.get(key) for key in ("new", "disputed")}
+            kept["expected"] = stored.get("expected") and Expected(*stored["expected"])
             return {**kept, "whole": whole, "written": _loaded(stored.get("written")) or whole}
         return None
 
@@ -221,6 +224,7 @@ class FileNote:
             content = {
                 "boot": boot(),
                 "complete": self.complete,
+                "disputed": self.disputed,
                 "expected": self._expected,
                 "new": self.new,
                 "synced": synced,

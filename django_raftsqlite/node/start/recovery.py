@@ -108,9 +108,7 @@ def plan_recovery(
     if len(set(members)) != len(members):
         raise OperationalError("a member is named twice")
     with _stopped(config):
-        suspect = SuspectMarker(config.folder).suspect
-        if suspect is not None:
-            raise OperationalError(f"the content of this node is suspect ({suspect}): recover on another node")
+        _refuse_if(SuspectMarker(config.folder).suspect)
         state = _state(config.name)
         with open_log(config) as log:
             mismatch = find_mismatch(log, state.applied_index, state.applied_term)
@@ -119,6 +117,7 @@ def plan_recovery(
                     f"{mismatch}. If this node was stopped while it received a copy of the database, start it once "
                     "and stop it again; otherwise recover on another node"
                 )
+            _refuse_if(FileNote(config).changed)
             known, last = log.members, log.last_index
             stuck = _stuck_request(config.folder, log, state.applied_index)
             done = decided(log, state.applied_index)
@@ -161,6 +160,14 @@ them with OPTIONS["join"] = ["{config.address}"]. Those that are named here beco
     if later is None:
         return Plan(config, others, f"{text}It will be tried again, unless you add --fail-request.\n")
     return Plan(config, others, text + _failing(config, stuck, later, agreed=lose_later_writes), stuck)
+
+
+def _refuse_if(suspect: str | None) -> None:
+    if suspect is not None:
+        raise OperationalError(
+            f"the content of this node is suspect ({suspect}): recover on another node. If there is none, see "
+            '"No member is healthy" in docs/runbook.md'
+        )
 
 
 def _failing(config: NodeConfig, request: StuckRequest, later: LaterWrites, *, agreed: bool) -> str:
@@ -261,8 +268,7 @@ def _decide(config: NodeConfig, log: RaftLog, fails: StuckRequest) -> None:
     try:
         machine, suspect = open_machine(config, note, None, has_log=True)
         with closing(machine):
-            if suspect is not None:
-                raise OperationalError(f"the content of this node is suspect ({suspect}): recover on another node")
+            _refuse_if(suspect)
             note_decision(log, fails.index)
             verdict = verdicts(log.abort_records, log.last_index).get(fails.index)
             aborts = aborts_in((each.index, each.payload) for each in (verdict.carried if verdict else ()))

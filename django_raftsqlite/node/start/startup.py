@@ -12,16 +12,18 @@ import apsw
 from ...common.temporary import SCRATCH, remove_abandoned
 from ...exceptions import OperationalError
 from ...raft.config import LINGER_SECONDS, RaftConfig
+from ...raft.members import Members
+from ...raft.net.inquiry import who_answers
 from ...sqlite import forking, free_space
 from ...sqlite.determinism.connections import open_for_inspection
 from ...sqlite.errors import UNKNOWN_SYNTAX
 from ...sqlite.replay.machine import StateMachine
 from ...sqlite.tables import load_reference
-from ..api import NodeConfig
+from ..api import Named, NodeConfig
 from ..integrity.note import REPLACED, FileNote
 from . import adoption
 from .facts import sqlite_build
-from .members_file import is_alone
+from .members_file import is_alone, own_cluster
 
 NOT_BY_COPY = (
     "To restore a backup in a cluster, keep it elsewhere and run `manage.py raft load FILE`. If the files of all "
@@ -52,6 +54,7 @@ def open_machine(
     aside = config.folder / f"replaced-{datetime.now(UTC):%Y%m%dT%H%M%S.%f}"
     if rebuilds or note.left == REPLACED:
         adoption.set_wal_aside(config, aside)
+    note.lost = note.known if rebuilds and not note.disputed else None
     if not changed and suspect is None and config.name.exists():
         note.begin()
     machine, suspect = _open(config, suspect)
@@ -78,6 +81,22 @@ def open_machine(
         note.set_new(True)
     _warn_of_temporary_space(config)
     return machine, suspect
+
+
+def refuse_second_cluster(config: NodeConfig, raft: RaftConfig, members: Members) -> None:
+    """Raise ValueError if a node that has always been alone would serve beside the cluster that its settings name.
+
+    Call this once the node listens, so that two such nodes cannot miss each other.
+    """
+    if (problem := own_cluster(config, members)) is None:
+        return
+    named = {*config.peers, *config.join}
+    if config.discovery is not None:
+        with suppress(Exception):  # the status still has the problem
+            named |= found.addresses if isinstance(found := config.discovery.look(), Named) else found
+    if running := who_answers(raft, named - {config.address}):
+        raise ValueError(f"{min(running)} belongs to another cluster. {problem}")
+    logger.warning("node %s: %s", config.address, problem)
 
 
 def _warn_of_temporary_space(config: NodeConfig) -> None:

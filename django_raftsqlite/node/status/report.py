@@ -37,6 +37,7 @@ from ..messages.locks import Wait
 from ..messages.members import MemberReport, WriteLockReport
 from ..protocol import Protocol
 from ..start.agreement import Agreement
+from ..start.members_file import own_cluster
 from ..status_types import (
     ApplyingStatus,
     MemberStatus,
@@ -131,7 +132,7 @@ class Report:
             "critical_zones": critical_zones([m["zone"] for m in members if m["address"] in view.members.voters]),
             "priorities_paused": self.preference.paused,
             "waiting_to_join": view.waiting,
-            "problem": view.problem,
+            "problem": view.problem or own_cluster(self.config, view.members),
             "host": {"pid": os.getpid(), "reluctant": self.config.reluctant},
             "lease": self.at_work(),
             "write_lock": _write_lock_status([self._write_lock(), *turns], waits),
@@ -252,9 +253,9 @@ class Report:
 
     def progress(self) -> MemberReport:
         """Return the report that this node sends to the other members twice a second."""
-        state = self.applier.state
+        applied, state = self.applier.applied.index, self.applier.state  # the state is at least as new
         return {
-            "applied": self.applier.applied.index,
+            "applied": applied,
             "version": state.base.version,
             "digest": state.digest.hex(),
             "failed": self.host.failed,

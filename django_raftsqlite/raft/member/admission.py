@@ -196,22 +196,13 @@ class Admission:
             logger.warning("%s %s: this node asks to be admitted", peer, how)
             self._log.set_meta(_UNRECOGNIZED, b"%d" % index)
             return
-        if self.begins:
-            reason = (
-                f'{self._config.address} is no longer a member (log entry {index}). To rejoin, write OPTIONS["join"] '
-                f'= [the address of a member] instead of "peers", and delete its directory {self._log.path.parent}'
-            )
-        else:
-            how = (
-                "a node with another data directory was admitted at this address"
-                if other
-                else "it was removed from the cluster"
-            )
-            reason = (
-                f"{self._config.address} is no longer a member: {how} (log entry {index}). To rejoin, delete its "
-                f'directory {self._log.path.parent} and write OPTIONS["join"] = [the address of a member]'
-            )
-        self.leave(reason)
+        how = "it was removed from the cluster" + ", or never added" * self.begins
+        how = "a node with another data directory was admitted at this address" if other else how
+        self.leave(
+            f"{self._config.address} is no longer a member: {how} (log entry {index}). To rejoin, move all of its "
+            f"database files and .raft directories away, such as {self._log.path.parent}, and write "
+            'OPTIONS["join"] = [the address of a member] instead of "peers"'
+        )
 
     def abandon_bootstrapping(self) -> bool:
         """Stop bootstrapping, because a running cluster was discovered. Return whether it was stopped.

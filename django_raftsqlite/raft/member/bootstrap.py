@@ -10,7 +10,7 @@ from ..config import RaftConfig
 from ..engine.consensus import REGULAR
 from ..members import ChangeRefused, Member, Members, Role, check_address
 from ..storage.log import CONFIGURATION, RaftLog
-from .admission import ADDRESS, CLUSTER, RENAMED, UNLOGGED, cluster_id, forget_admission
+from .admission import ADDRESS, CLUSTER, RENAMED, UNLOGGED, cluster_id, forget_admission, is_joining
 
 _DECIDED = "decided"
 """The metadata key for the index of the entry in which `raft recover` forces a request to fail."""
@@ -24,8 +24,11 @@ def check_members(config: RaftConfig, log: RaftLog) -> None:
     """
     stored = log.members
     address = (log.get_meta(ADDRESS) or config.address.encode()).decode()
-    if stored.voters and len(stored.all) == 1 and config.address not in stored:
+    # The start of a newcomer's log, or the end of a removed member's, may list only another node.
+    is_sole = [member.id for member in stored] in ([log.member_id], [b""]) and not is_joining(log)
+    if is_sole and config.address not in stored:
         # The address of a sole member can change freely, since no other member has stored the old one.
+        log.forget_addresses()
         stored = replace(stored, all=tuple(replace(member, address=config.address) for member in stored))
         log.found(stored)
         log.set_meta(RENAMED, b"1")
@@ -148,15 +151,10 @@ def reset_to_single_voter(
     while log.first_index < behind:
         log.compact(behind)
     log.set_meta(_DECIDED, b"")
-    members = Members(
-        log.last_index + 1,
-        tuple(
-            sorted(
-                [Member(address, Role.VOTER, log.member_id), *(Member(other, Role.NEWCOMER) for other in others)],
-                key=lambda member: member.address,
-            )
-        ),
-    )
+    log.forget_addresses()
+    members = Members(0, (Member(address, Role.VOTER, log.member_id),))
+    for other in others:
+        members = members.add(other, learner=False)
     term = max(log.getCurrentTerm(), log.term_at(log.last_index) or 0) + 1
     log.setCurrentTerm(term, address)
     log.add(CONFIGURATION + members.encode(), log.last_index + 1, term)
@@ -165,4 +163,4 @@ def reset_to_single_voter(
     log.set_meta(ADDRESS, address.encode())  # the new cluster knows this member by no other address
     forget_admission(log)
     log.sync()
-    return members
+    return log.members

@@ -1,4 +1,4 @@
-"""A check of which members are running, for the operator of a stopped node."""
+"""A check of which nodes are running as members of a cluster, for a node that has no session with them."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import ssl
 from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from typing import Any
 
 from ...common.addresses import split_address
 from ...common.clock import monotonic
@@ -23,7 +24,8 @@ _TIMEOUT_SECONDS = 3.0
 def who_answers(config: RaftConfig, addresses: Collection[str]) -> dict[str, int | None]:
     """Contact ``addresses``, and map each member that answers to its commit index (None if not reported).
 
-    Only the handshake's first messages are exchanged, so neither side authenticates or changes any state.
+    Only the handshake's first messages are exchanged, so neither side authenticates or changes any state. A node that
+    belongs to no cluster yet, as after the loss of its disk, is no member.
     """
     with ThreadPoolExecutor(max_workers=8, thread_name_prefix="raftsqlite inquiry") as pool:
         answers = zip(addresses, pool.map(lambda address: _query(config, address), addresses), strict=True)
@@ -36,14 +38,25 @@ def _query(config: RaftConfig, address: str) -> tuple[int | None] | None:
     Otherwise return a tuple of one item: the member's commit index, or None if the member did not report the index.
     """
     # Every member answers the hello of a node without a cluster, since such a node may request admission.
+    message = _greet(config, address, cluster=b"")
+    if message.get("magic") == MAGIC and isinstance(message.get("facts"), dict):
+        return None if message.get("fresh") else (committed(str(message["facts"].get(FACT, "")))[0] or None,)
+    if "refused" in message:  # Only a node that has a cluster objects to another one, or to the protocols.
+        refusal = str(_greet(config, address, cluster=b"another").get("refused"))
+        return (None,) if "another cluster" in refusal or "speaks protocol" in refusal else None
+    return None
+
+
+def _greet(config: RaftConfig, address: str, *, cluster: bytes) -> dict[str, Any]:
+    """Send a hello as a member of ``cluster``, or of none if that is empty. Return the answer, or an empty one."""
     identity = Identity(
         address=config.address,
         others=frozenset(),
-        cluster=b"",
+        cluster=cluster,
         secret=config.secret,
         protocols=config.protocols,
         tls=config.certificate is not None,
-        fresh=True,
+        fresh=not cluster,
     )
     try:
         with ExitStack() as stack:
@@ -56,12 +69,9 @@ def _query(config: RaftConfig, address: str) -> tuple[int | None] | None:
             decoder, deadline = FrameDecoder(), monotonic() + _TIMEOUT_SECONDS
             while (message := decoder.read()) is None:
                 sock.settimeout(max(deadline - monotonic(), 0.001))
-                data = sock.recv(4096)
-                if not data:
-                    return None
+                if not (data := sock.recv(4096)):
+                    return {}
                 decoder.feed(data)
     except (OSError, ssl.SSLError, FrameError):
-        return None
-    if message.get("magic") == MAGIC and isinstance(message.get("facts"), dict):
-        return (committed(str(message["facts"].get(FACT, "")))[0] or None,)
-    return (None,) if "refused" in message else None
+        return {}
+    return message

@@ -353,6 +353,10 @@ class RaftLog(Journal):  # type: ignore[misc]
         for members in known:
             self._put_members(members)
 
+    def forget_addresses(self) -> None:
+        """End the overrides of :meth:`readdress`, in a log that will receive no more entries of former leaders."""
+        self.set_meta(_ADDRESSES, b"")
+
     @property
     def _addresses(self) -> dict[bytes, str]:
         stored = self._meta.get(_ADDRESSES)
