@@ -55,9 +55,8 @@ from .disk_space import DiskSpace
 from .events import Events
 from .integrity.divergence import Divergence
 from .integrity.note import FileNote
-from .integrity.startup_comparison import ORDER_INTERVAL_SECONDS, StartupComparison
 from .integrity.suspect import FileHealth
-from .integrity.verification import Verification
+from .integrity.verification import ORDER_INTERVAL_SECONDS, StartupComparison, Verification
 from .interfaces import NodePart, Tick
 from .log.archive import Archiver
 from .log.archive_fetch import EntryFetcher
@@ -138,7 +137,7 @@ class HostedNode(Calls):
     suspect  the file cannot be trusted      stores and votes; leaves leading to others   neither
              (:class:`FileHealth`)
     failed   the log cannot be written, or   keeps the folder's lock; is reopened after   local reads only
-             has lost data                   a shortage (:mod:`.start.reopening`)
+             has lost data                   a shortage (:class:`Reopener`)
     =======  ==============================  ===========================================  ================
 
     A stuck node also serves current reads while no member is ahead of it (:class:`Visibility`).
@@ -638,9 +637,7 @@ class HostedNode(Calls):
         if self.alone():
             reason += f". Stop the node, and put a backup in its place, or keep it. Then delete {self.config.folder}"
             reason += "/suspect.json"
-        self._file_health.mark.set(
-            reason, digest=digest.hex()
-        )  # even if alone: a restart is no consent
+        self._file_health.mark.set(reason, digest=digest.hex())  # even if alone: a restart is no consent
         self.distrust(reason)
 
     def on_aborted(self, abort: Abort) -> None:

@@ -15,8 +15,7 @@ from .apply.applier import Applier
 from .cluster.health import Health
 from .cluster.leader_client import LeaderClient
 from .integrity.note import FileNote
-from .integrity.read_gate import ReadGate
-from .integrity.start_gate import StartGate, election_seconds, is_receiving
+from .integrity.start_gate import ReadGate, StartGate, election_seconds, is_receiving
 from .interfaces import Host, NodePart, Tick
 from .telemetry.clocks import DeadlineClock
 

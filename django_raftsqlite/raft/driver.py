@@ -320,18 +320,14 @@ class RaftDriver:
         The first entry is returned even if it exceeds ``size``. Truncated entries are omitted. Committed entries are
         the same on all members.
         """
-        entries: list[tuple[int, int, bytes]] = []
 
-        def read(log: RaftLog) -> int:
-            if first <= min(last, log.last_index):
-                for command, index, term in log.batch(max(first, log.first_index), size, last - first + 1):
-                    entries.append((index, term, payload_of(command)))
-            return len(entries)
+        def read(log: RaftLog) -> list[tuple[int, int, bytes]]:
+            batch = log.batch(max(first, log.first_index), size, last - first + 1)
+            return [(index, term, payload_of(command)) for command, index, term in batch if index <= last]
 
-        self._query_log(read, 0)
-        return [entry for entry in entries if first <= entry[0] <= last]
+        return self._query_log(lambda log: read(log) if first <= min(last, log.last_index) else [], [])
 
-    def _query_log(self, query: Callable[[RaftLog], int], default: int) -> int:
+    def _query_log(self, query: Callable[[RaftLog], T], default: T) -> T:
         if self._log is None or self._log.fault is not None:
             return default
         try:

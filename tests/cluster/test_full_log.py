@@ -13,9 +13,9 @@ from unittest import mock
 import pytest
 
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, Unavailable
+from django_raftsqlite.node import backends
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.node.start import reopening
 from django_raftsqlite.raft.storage.flatfile import FlatFile
 from django_raftsqlite.raft.storage.log import HEADROOM, LogFault, RaftLog
 from tests.support.nodes import eventually, read, write
@@ -46,8 +46,8 @@ def test_a_node_refuses_writes_while_its_log_has_no_room_and_then_continues(
     node: ProcessNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disk = SimpleNamespace(has_room=False)
-    monkeypatch.setattr(reopening, "has_space_to_continue", lambda _folder: disk.has_room)
-    monkeypatch.setattr(reopening, "FIRST_PAUSE_SECONDS", 0.01)
+    monkeypatch.setattr(backends, "has_space_to_continue", lambda _folder: disk.has_room)
+    monkeypatch.setattr(backends, "FIRST_PAUSE_SECONDS", 0.01)
     for number in range(2):
         disk.has_room, first = False, node.backend()
         fail_the_log(node, "_write")
@@ -62,7 +62,7 @@ def test_a_node_refuses_writes_while_its_log_has_no_room_and_then_continues(
 
 
 def test_a_node_is_not_reopened_after_a_sync_that_found_no_room(node: ProcessNode) -> None:
-    with mock.patch.object(reopening.Reopener, "schedule") as schedule:
+    with mock.patch.object(backends.Reopener, "schedule") as schedule:
         fail_the_log(node, "_sync")
     assert "a sync failed" in node.status()["reason"]
     assert not node.status()["log_full"]

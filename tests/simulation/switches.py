@@ -18,7 +18,7 @@ from django_raftsqlite.node.cluster.aborts import Aborts
 from django_raftsqlite.node.cluster.leader import Leader
 from django_raftsqlite.node.cluster.sequencer import Refusal
 from django_raftsqlite.node.integrity import divergence
-from django_raftsqlite.node.integrity.read_gate import ReadGate
+from django_raftsqlite.node.integrity.start_gate import ReadGate
 from django_raftsqlite.node.integrity.suspect import SuspectMarker
 from django_raftsqlite.node.integrity.verification import Verification
 from django_raftsqlite.node.log.snapshot_target import SnapshotTarget

@@ -5,22 +5,30 @@ from __future__ import annotations
 import json
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from datetime import timedelta
 
+from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError
+from django.db import Error, connections, router
+from django.db.models import Count, Q
+from django.utils import timezone
 
+from ...checks.compatibility import mismatches
 from ...common.clock import monotonic
 from ...configuration.following import with_followers
+from ...jobs.worker import PREFIX
 from ...migrating.watches import read_consumers
 from ...node.status_types import NodeStatus
 from ...status import Demands, Obstacle, aliases, awaits_founders, has_leader, obstacles
-from ...verdict import judge
+from ...verdict import Finding, judge
 from ..arguments import Verbs, add_database, add_format
-from ..context import Context
+from ..context import Context, configuration_of
 from ..planner import missing_statistics
-from ..serve.unattended import unattended
+from ..serve.control import running_state
+from ..serve.served import PAUSED
 from ..text import render, render_overview, render_verdict
 
 WATCH_POLL_SECONDS = 1.0
@@ -28,6 +36,7 @@ WAIT_POLL_SECONDS = 0.2
 BARRIER_SECONDS = 60.0
 FOUNDING_SECONDS = 10.0
 """Seconds in which a follower begins if all machines run it."""
+OVERDUE = timedelta(minutes=1)
 
 
 def add(verbs: Verbs) -> None:
@@ -91,7 +100,7 @@ def _text(context: Context, groups: Mapping[str, NodeStatus | str], machine: Seq
     asked = context.options.get("details") or context.options.get("database") is not None
     running = {alias: each for alias, each in groups.items() if not isinstance(each, str)}
     known = {
-        alias: [*unattended(alias, each), *missing_statistics(context.of(alias))] for alias, each in running.items()
+        alias: [*_unattended(alias, each), *missing_statistics(context.of(alias))] for alias, each in running.items()
     }
     verdict = judge(groups, known=known)
     detailed = [alias for alias in machine if alias in running and (asked or verdict.findings[alias])]
@@ -162,3 +171,50 @@ def _explain(obstacle: Obstacle, status: NodeStatus) -> str:
         "joining": "it has not been promoted to a voter yet",
     }
     return details.get(obstacle) or obstacle
+
+
+def _unattended(alias: str, status: NodeStatus) -> Iterator[Finding]:
+    """Yield the findings on the children of ``raft serve``, on unrun tasks and on an unfinished switch."""
+    if alias == aliases()[0]:
+        state = running_state(configuration_of(alias).node)
+        if state.get("paused"):
+            yield Finding(f"On this machine, {PAUSED}.")
+        for name, how in state.get("failing", {}).items():
+            yield Finding(f'On this machine, the child "{name}" of raft serve keeps dying. It {how}', grave=True)
+    if status.get("ready"):
+        yield from map(Finding, mismatches(alias))
+    if getattr(connections[alias], "compatibility", None) == "postgresql" and status.get("ready"):
+        from ...postgresql.inverted.commands import findings  # noqa: PLC0415 - other aliases need none of it
+
+        with suppress(Error):  # other findings name the node's troubles
+            yield from map(Finding, findings(connections[alias]))
+    if apps.is_installed("django_tasks_db") and has_leader(status) and status.get("ready"):
+        try:
+            waiting = _waiting_tasks(alias, status)
+        except Error:  # there is no table before the first migrate, and other findings name the node's troubles
+            return
+        for queue, count in waiting.items():
+            yield Finding(
+                f'No worker runs the tasks of the queue "{queue}", where {count} have waited for over a minute. '
+                "Start one with `raft serve --workers 1`."
+            )
+
+
+def _waiting_tasks(alias: str, status: NodeStatus) -> dict[str, int]:
+    """Return the number of overdue tasks in each queue that no worker has served lately."""
+    from django_tasks_db.models import DBTaskResult, get_date_max  # noqa: PLC0415 - needs the app
+
+    if router.db_for_write(DBTaskResult) != alias:
+        return {}
+    tasks, since = DBTaskResult.objects.using(alias), timezone.now() - OVERDUE
+    overdue = tasks.ready().filter(Q(run_after=get_date_max()) | Q(run_after__lt=since), enqueued_at__lt=since)
+    waiting = dict(overdue.order_by("queue_name").values_list("queue_name").annotate(Count("pk")))
+    alive = {lock["name"] for lock in status["locks"] if lock["holder"]}
+    for queue, workers in tasks.running().values_list("queue_name", "worker_ids"):
+        if workers and (workers[-1] in alive or not workers[-1].startswith(PREFIX)):
+            waiting.pop(queue, None)
+    return {
+        queue: count
+        for queue, count in waiting.items()
+        if not tasks.filter(queue_name=queue, finished_at__gte=since).exists()
+    }

@@ -6,7 +6,6 @@
 - ``sqlite_move`` fetches the digests for that check, and switches the cluster to another SQLite.
 - ``attempts`` records the entry that is being applied, so that the next process can detect a crash loop.
 - ``reserve`` sets disk space aside, so that a node with a full disk can still start and abort a request.
-- ``installer`` installs another node's copy of the database between two entries.
 - ``file_guard`` handles a database file that is damaged, or was changed by another program.
 - ``speculation`` shares the writer between the applier and transactions on the speculative connection.
 - ``session`` runs an interactive transaction on the speculative connection.

@@ -9,6 +9,5 @@
 - ``clock_file`` carries the log time over from one hosting process to the next.
 - ``facts`` describes this node's software and machine for the handshake.
 - ``agreement`` compares two members' facts, and decides whether the members may work together.
-- ``reopening`` reopens a node whose log failed on a full disk.
 - ``recovery`` starts a new cluster from a stopped node, and changes the members' addresses offline.
 """

@@ -12,7 +12,7 @@ import pytest
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.integrity import note
 from django_raftsqlite.node.integrity.note import FileNote
-from django_raftsqlite.node.integrity.read_gate import ReadGate
+from django_raftsqlite.node.integrity.start_gate import ReadGate
 from django_raftsqlite.node.threads import Applied
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.raft.members import Members
