@@ -8,6 +8,7 @@ import os
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext, suppress
 from itertools import dropwhile, takewhile, tee
+from math import inf
 from typing import Any
 
 from ...common.clock import monotonic
@@ -23,6 +24,7 @@ from ..apply.applier import Applier
 from ..cluster.leader import Leader
 from ..cluster.member_reports import MemberReports
 from ..interfaces import NodePart, Tick
+from ..telemetry.measures import LastBackup, newest
 from ..threads import Latch, Stopped, Worker
 from .archive_fetch import EntryFetcher
 from .archive_keys import NOTE, mark_key, require_plain
@@ -56,6 +58,7 @@ The listing detects segments that a copy of this database, running elsewhere, ha
 keeps the listing to a single request, even in a folder with tens of thousands of segments.
 """
 MAX_RETRY_SECONDS = 60.0
+"""The longest pause after a failure, and the time after which a silent storage counts as failing."""
 LOG_READ_TIMEOUT_SECONDS = 2.0
 """The time that the worker waits for the loop thread to read entries from the log."""
 CLOSE_TIMEOUT_SECONDS = 2.0
@@ -71,7 +74,8 @@ class Archiver(NodePart):
 
     ``archived`` is the newest index known to be in the storage (on followers, as reported by the leader), or None
     while unknown. ``missing`` fetches entries that this node's log no longer has from other members. If no reachable
-    member has them either, the archive skips them, and ``gap`` is the index at which the archive resumes.
+    member has them either, the archive skips them, and ``gap`` is the index at which the archive resumes. A new
+    leader finds that index in the segments' names.
 
     A segment also stores the database's digest after each entry, if this node still has that digest in memory. No
     upload waits for a digest.
@@ -112,7 +116,8 @@ class Archiver(NodePart):
         self._store: ArchiveStore | None = None
         self._term: int | None = None  # the term in which this leader found out where to continue
         self._led: tuple[int, int] | None = None  # the term, and the commit index when this node began to lead
-        self._busy = self._broken = False
+        self._busy_since: float | None = None
+        self._broken = False
         self._due = 0.0
         self._failures = 0
         self._name = b""
@@ -126,8 +131,8 @@ class Archiver(NodePart):
         self._first = 0
         self._written: str | None = None  # the path of the newest segment, while this node leads
         self._check = StorageCheck(self._worker, self._touch)
-        self._drills = Drills(driver.config.log.parent)
         self._key, self._folder = key, driver.config.log.parent
+        self._drills, self._own_backup = Drills(self._folder), LastBackup(self._folder)
         self._key_watch = KeyWatch(Worker(f"raftsqlite-keys {name}", driver), key, unopened, self._folder)
         self.archived: int | None = None
         self.gap: int | None = None
@@ -147,24 +152,24 @@ class Archiver(NodePart):
     def status(self, view: RaftView) -> dict[str, Any]:
         """Return the archive's part of the node's status. ``behind`` counts the entries that are not archived yet."""
         archive = self._applier.archive
-        others = self._others()
-        unshared = {each: report.get("unshared") for each, report in others.items()}
-        unshared[self._driver.config.address] = self._check.problem
-        unopened = {each: report.get("unopened") for each, report in others.items()}
-        unopened[self._driver.config.address] = self._key_watch.unopened
+        others, backed_up, gap = self._others(), self._backed_up(), self.gap
+        if gap is None and backed_up and archive is not None and not archive.left:
+            gap = archive.begun  # no earlier backup leads into this archive
+        unshared = self._of_members("unshared", self._check.problem)
+        unopened = self._of_members("unopened", self._key_watch.unopened)
         return {
             "name": None if archive is None else archive.name.hex(),
             "begun": None if archive is None else archive.begun,
             "index": self.archived,
             "behind": None if self.archived is None else max(view.commit_index - self.archived, 0),
-            "gap": self.gap,
+            "gap": gap if gap is not None and backed_up < gap else None,
             "left": None if archive is None or not archive.left else archive.left.hex(),
             "segments": self.segments,
             "problem": self.problem,
             "unshared": {each: problem for each, problem in unshared.items() if problem},
             "unset": sorted(self._member_reports.recent().keys() - others.keys()),
             "drills": self._drills.newest(others.values()),
-            "keys": self._keys(),
+            "keys": self._of_members("keys", self._key_watch.own()),
             "unopened": {each: files for each, files in unopened.items() if files},
         }
 
@@ -173,10 +178,15 @@ class Archiver(NodePart):
         reports = {each: report.get("archive") for each, report in self._member_reports.recent().items()}
         return {each: report for each, report in reports.items() if isinstance(report, dict)}
 
-    def _keys(self) -> dict[str, list[str] | str]:
-        """Return the public keys of each member that has an archive, or the error of its key file."""
-        keys = {each: report.get("keys", []) for each, report in self._others().items()}
-        return {**keys, self._driver.config.address: self._key_watch.own()}
+    def _of_members(self, key: str, own: object) -> dict[str, Any]:
+        """Return a list or a text from the :meth:`report` of each member that has an archive."""
+        told = {each: report.get(key, []) for each, report in self._others().items()}
+        return {**told, self._driver.config.address: own}
+
+    def _backed_up(self) -> int:
+        """Return the log index of the members' last backup, or 0."""
+        last = newest([self._own_backup(), *(each.get("backup") for each in self._member_reports.latest.values())])
+        return 0 if last is None else last["index"]
 
     def report(self, view: RaftView) -> dict[str, Any]:
         """Return the archive's part of the report that this node sends to the other members.
@@ -218,7 +228,9 @@ class Archiver(NodePart):
         if self._led is None or self._led[0] != view.term:
             self._led = view.term, view.commit_index
             self._check.lead()
-        if self._busy or now < self._due or self._applier.applied.index < self._led[1]:
+        if self._busy_since is not None and now - self._busy_since > MAX_RETRY_SECONDS:
+            self._report_problem("the storage has not answered for a minute. If that lasts, restart the leader")
+        if self._busy_since is not None or now < self._due or self._applier.applied.index < self._led[1]:
             return
         archive = self._applier.archive
         if archive is None:
@@ -243,7 +255,7 @@ class Archiver(NodePart):
         """Return why a segment can be uploaded neither encrypted nor plain, if that is so."""
         if self._key and self._applier.state.protocol < ENCRYPTED_ARCHIVE_SINCE:
             return f"{OPTION} needs the protocol {ENCRYPTED_ARCHIVE_SINCE}: finish the upgrade of all members"
-        if not self._key and any(self._keys().values()):
+        if not self._key and any(self._of_members("keys", []).values()):
             return f"other members have {OPTION}: set it on {self._driver.config.address} too"
         return None
 
@@ -266,48 +278,45 @@ class Archiver(NodePart):
     # Where to continue ---------------------------------------------------------------------------------------
 
     def _inspect_archive(self, archive: Archive, view: RaftView) -> None:
-        term, committed = view.term, view.commit_index
+        term, committed, needed = view.term, view.commit_index, max(archive.begun, self._backed_up() + 1)
 
-        def look() -> tuple[int, int | None]:
+        def look() -> tuple[int, int | None, int | None]:
             if not self._key:
                 require_plain(self._opened(), remembered=(self._folder / NOTE).exists())
-            # Use one listing for all three steps, so that they agree even if another leader adds segments meanwhile.
-            listed, compared, known = tee(newest_first(self._opened(), archive.name), 3)
-            newest = self._newest(archive, listed)
-            if newest is None:
+            # Use one listing for all steps, so that they agree even if another leader adds segments meanwhile.
+            listed, rest = tee(newest_first(self._opened(), archive.name))
+            end = self._newest(archive, listed)
+            if end is None:
                 self._known = set()
-                return archive.begun - 1, None
-            from_newest = dropwhile(lambda name: name != newest, compared)
+                return archive.begun - 1, None, None
+            compared, known, searched = tee(dropwhile(lambda name: name != end, rest), 3)
             parted = None
             with nullcontext() if self._key else suppress(UnusableKey):  # encryption was turned off
-                parted = self._compare(archive, from_newest, committed, since=newest.first)
-            from_newest = dropwhile(lambda name: name != newest, known)
-            self._known = set(takewhile(lambda name: name.folder == newest.folder, from_newest))
-            return max(newest.last, archive.begun - 1), parted
+                parted = self._compare(archive, compared, committed, since=end.first)
+            self._known = set(takewhile(lambda name: name.folder == end.folder, known))
+            return max(end.last, archive.begun - 1), parted, _last_gap(searched, needed)
 
-        def looked(found: tuple[int, int | None]) -> None:
-            newest, parted = found
+        def looked(found: tuple[int, int | None, int | None]) -> None:
+            last, parted, gap = found
             if parted is not None:
                 self._part(archive, parted, view)
                 return
-            self._doubted = b""
-            if self._name != archive.name:
-                self.gap = None
+            self._doubted, self._given_up = b"", None
             self._term, self._name, self._sure, self._sending = term, archive.name, True, ()
-            self._given_up = None
-            self.archived = newest
-            logger.info("the archive %s holds the log up to index %d", archive.name.hex(), newest)
+            self.archived, self.gap = last, gap
+            logger.info("the archive %s holds the log up to index %d", archive.name.hex(), last)
 
         self._run(look, looked)
 
     def _newest(self, archive: Archive, names: Iterable[SegmentName]) -> SegmentName | None:
-        """Return the first intact segment in ``names``, deleting any that a crashed leader left half written."""
+        """Return the first intact segment in ``names``. Delete half-written ones that the log can replace."""
         for name in names:
             try:
                 self._read(archive, name)
             except BadSegment as error:
-                logger.warning("rewriting the archive's segment %s: %s", name, error)
-                self._opened().delete(name.path(archive.name))
+                logger.warning("the archive's segment %s cannot be used: %s", name, error)
+                if name.first > self._first:  # the storage may only have given a wrong answer
+                    self._opened().delete(name.path(archive.name))
                 continue
             except UnusableKey as error:
                 if not self._key:  # encryption was turned off
@@ -415,8 +424,6 @@ class Archiver(NodePart):
             self.segments += 1
             self._written = name.path(archive.name)
             self.archived = max(self.archived or 0, name.last)
-            if self.gap is not None and name.first < self.gap:
-                self.gap = None  # an earlier leader reported the gap, but archived no entry after the gap
             if not more:
                 self._due = monotonic() + self._config.interval
 
@@ -493,10 +500,10 @@ class Archiver(NodePart):
         return self._store
 
     def _run(self, job: Callable[[], Any], done: Callable[[Any], None]) -> None:
-        self._busy = True
+        self._busy_since = monotonic()
 
         def finished(result: Any) -> None:
-            self._busy = False
+            self._busy_since = None
             if not isinstance(result, Exception):
                 self._failures, self.problem = 0, None
                 done(result)
@@ -513,6 +520,16 @@ class Archiver(NodePart):
         if problem != self.problem:
             logger.error("%s", problem)
         self.problem = problem
+
+
+def _last_gap(names: Iterable[SegmentName], needed: int) -> int | None:
+    """Return from which index the segments, newest first, have no gap, unless they reach back to ``needed``."""
+    first = inf
+    for name in names:
+        if first <= needed or name.last + 1 < first < inf:
+            break
+        first = min(first, name.first)
+    return int(first) if first > needed else None
 
 
 def _differ(theirs: LogEntry, ours: LogEntry | None) -> bool:

@@ -160,7 +160,9 @@ class Member:
         leader = SimpleNamespace(
             begin_archive=self.asked.append, leave_archive=lambda *asked: self.left.append(asked)
         )
-        reports = SimpleNamespace(recent=lambda: self.heard, of_leader=lambda: {"archive": self.said})
+        reports = SimpleNamespace(
+            latest=self.heard, recent=lambda: self.heard, of_leader=lambda: {"archive": self.said}
+        )
         self.missing = EntryFetcher("me", self, reports)
         self.archiver = Archiver(
             ArchiveConfig(lambda: store, 10.0, 1000),
@@ -413,6 +415,49 @@ def test_what_was_cut_before_it_was_shipped_is_a_gap_that_is_told(member: Member
     assert [(name.first, name.last) for name in store.segments()] == [(2, 10), (19, 30)]
     assert other.archiver.status(other.view)["gap"] == 19
     assert other.archiver.hold(other.view).index == 30
+
+
+def test_every_later_leader_reports_a_gap_until_a_backup_follows_it(member: Member, store: MemoryStore) -> None:
+    member.log.add(10)
+    member.tick(times=2)
+    member.log.add(20)
+    member.log.first = 18
+    Member(store, member.log).tick(times=3)
+    later = Member(store, member.log)
+    later.heard["other"] = {"backup": {"time": 1.0, "index": 9}}
+    later.tick(times=3)
+    assert later.archiver.status(later.view)["gap"] == 19
+    later.heard["other"] = {"backup": {"time": 2.0, "index": 30}}
+    assert later.archiver.status(later.view)["gap"] is None
+
+
+def test_a_storage_that_does_not_answer_is_reported(member: Member, clock: Clock) -> None:
+    member.log.add(10)
+    member.archiver.tick(Tick(member.view, {}))
+    clock.now += 59
+    member.archiver.tick(Tick(member.view, {}))
+    assert member.archiver.problem is None
+    clock.now += 2
+    member.archiver.tick(Tick(member.view, {}))
+    assert "has not answered" in str(member.archiver.problem)
+    member.tick(times=2)
+    assert member.archiver.problem is None
+
+
+def test_a_segment_that_seems_damaged_stays_unless_the_log_can_replace_it(
+    member: Member, store: MemoryStore, clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A mount or a proxy may give wrong content for a while."""
+    for _ in range(3):
+        member.log.add(10)
+        clock.now += 11
+        member.tick(times=2)
+    member.log.first = 20
+    with monkeypatch.context() as patch:
+        patch.setattr(store, "open", lambda _: io.BytesIO())
+        Member(store, member.log).tick()
+    Member(store, member.log).tick(times=2)
+    assert covers(store, 30)
 
 
 def test_a_log_that_is_begun_anew_has_an_archive_of_its_own(member: Member, store: MemoryStore, clock: Clock) -> None:
