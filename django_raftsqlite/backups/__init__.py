@@ -11,7 +11,7 @@ docs/design/storage.md has the design. These rules span several modules:
   longer had the digest in memory.
 - An abort may lie far behind its entry. So a restore to a point in time searches for aborts up to the next backup,
   unless the local node knows that there is none.
-- A time behind the end of an earlier archive is accepted only if the later archive shows no write until then.
+- A time is refused in an earlier archive if the later one has a write until then, and behind its end if it may.
 - A site's databases are restored after all their states are checked, and the uploads before the rows that name them.
 - A drill checks only the newest two backups, and fails if the newest is older than the current archive. It calls the
   archive stopped if that still lacks the node's writes after two intervals. Without a node, it works in ``TMPDIR``,

@@ -25,6 +25,7 @@ from ..node.log.archive_segments import (
     decode_digests,
     decode_segment,
     folder_of,
+    newest_first,
     parse_name,
 )
 from ..sqlite.entry import ItemKind, decode_entry
@@ -49,7 +50,7 @@ class UnreachableTarget(Exception):
 
 
 class End(NamedTuple):
-    """The newest entry of an archive. ``clock`` is the newest time in its segment, in milliseconds, or 0."""
+    """The newest entry of an archive. ``clock`` is its last time in milliseconds, or 0 if that cannot be read."""
 
     last: int
     clock: int
@@ -85,8 +86,8 @@ class Log:
         last, folders = min(last, self._last), self._folders()
         # A segment lies in the folder of its first entry, so it may reach into the following folders.
         lowest = max((start for start in folders if start <= first - (1 << BLOCK_BITS)), default=0)
-        names = [name for start in folders if lowest <= start <= last for name in self._names(folders[start])]
-        return sorted(name for name in names if name.last >= first and name.first <= last)
+        names = [name for start in folders if lowest <= start <= last for name in self._place.names(folders[start])]
+        return sorted(name for name in map(parse_name, names) if name and name.last >= first and name.first <= last)
 
     def _folders(self) -> dict[int, str]:
         """Return the archive's folders by the lowest index that a segment in them can begin with."""
@@ -96,21 +97,17 @@ class Log:
                 found[int(folder, 16) << BLOCK_BITS] = f"{root}/{folder}"
         return found
 
-    def _names(self, folder: str) -> list[SegmentName]:
-        return [name for each in self._place.names(folder) if (name := parse_name(each)) is not None]
-
     def end(self) -> End:
         """Return where the archive ends, which is at 0 if it has no segment."""
         if self._next is not None and (end := self._next.end()).last:
             return end
-        for _, folder in sorted(self._folders().items(), reverse=True):
-            if names := [name for name in self._names(folder) if name.first <= self._last]:
-                newest = max(names, key=lambda name: name.last)
-                last, clocks = int(min(newest.last, self._last)), [0]
-                with suppress(BadSegment):
-                    clocks += [_clock(payload) for index, _, payload in self._read(newest) if index <= last]
-                return End(last, max(clocks))
-        return End(0, 0)
+        last = 0
+        with suppress(BadSegment):
+            for name in (name for name in newest_first(self._place, self._archive) if name.first <= self._last):
+                last = last or int(min(name.last, self._last))
+                if clock := max(_clock(payload) for index, _, payload in self._read(name) if index <= last):
+                    return End(last, clock)
+        return End(last, 0)
 
     def wait(self, enough: Callable[[End], bool], timeout: float) -> End:
         """Return where the archive ends, as soon as that is ``enough`` or ``timeout`` seconds have passed."""
@@ -119,23 +116,21 @@ class Log:
             time.sleep(POLL_SECONDS)
         return end
 
-    def is_unwritten(self, limit: int) -> bool:
-        """Return whether the archive shows that nothing was written from its beginning until the clock ``limit``."""
+    def is_unwritten(self, limit: int) -> bool | None:
+        """Return whether nothing was written from the archive's beginning until the clock ``limit``, if it shows."""
         names = self.segments(0, min(self._folders(), default=0) + (1 << BLOCK_BITS))
-        if not names:
-            return True
         begun = False
         with suppress(UnreachableTarget):
-            for _, _, payload in self.entries(names[0].first):
+            for _, _, payload in self.entries(names[0].first) if names else ():
                 kinds = {item.kind for item in decode_entry(payload).items} if payload else set()
                 if not (begun := begun or bool(kinds & _BEGINNINGS)):
-                    return False
+                    return None
                 if _clock(payload) > limit:
                     break
                 if kinds & _WRITES:
                     return False
             return True
-        return False
+        return None
 
     def entries(self, first: int) -> Iterator[LogEntry]:
         """Yield the entries from ``first`` on, without a gap and each once, up to the end of what is archived.
@@ -331,22 +326,25 @@ def _unopened_segments(
             yield names[start].path(archive), f"the segments {first} to {last} in {folder_of(archive)} need {needed}"
 
 
-def prune_archive(backups: Iterable[Manifest], archive: Place, owner: Owner, key: KeyFile = NO_KEY) -> int:
+def prune_archive(
+    backups: Collection[Manifest], archive: Place, owner: Owner, key: KeyFile = NO_KEY, gone: Iterable[Manifest] = ()
+) -> int:
     """Remove the segments of the owner's archives that no backup needs any more, and return their number.
 
-    An archive without a backup is left alone: its first one may be under way. Raises PlaceError.
+    An archive without a backup is left alone, since its first one may be under way. But a former archive goes when
+    its last backup is among those just ``gone``. Raises PlaceError.
     """
-    backups = list(backups)
     removed = 0
     known = {each.archive for each in backups}
     following = {left.next for name, left in owner.left.items() if name in known}  # needed from their beginning on
-    for name in {each.archive for each in backups if owner.whose(each) is OwnerDescription.OWN} - {None, *following}:
+    own = {each.archive for each in backups if owner.whose(each) is OwnerDescription.OWN}
+    for name in (own | ({each.archive for each in gone} - {owner.archive})) - {None, *following}:
         assert name is not None
-        oldest = min(each.index for each in backups if each.archive == name)
+        oldest = min((each.index for each in backups if each.archive == name), default=inf)
         log = Log(archive, name, key=key)
         # An archive's first time tells until when the end of an earlier archive was the database's state.
         try:
-            first_time = next(log.clocks(0), (0, 0))[0] if len(known - {None}) > 1 else 0
+            first_time = next(log.clocks(0), (0, 0))[0] if name in known and len(known - {None}) > 1 else 0
         except UnusableKey:  # the first segment outlives the backups of its key
             first_time = log.segments()[0].last
         for segment in log.segments(last=oldest):

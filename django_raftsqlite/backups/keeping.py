@@ -20,7 +20,7 @@ from .places import BLOCK, Place, digest_of
 UNFINISHED_KEPT = timedelta(hours=24)
 """How long a data file without a manifest is kept, because its backup may still be running."""
 
-_STAMP = "%Y%m%dT%H%M%SZ"
+STAMP = "%Y%m%dT%H%M%SZ"
 _DEFAULT_NAME = re.compile(r".+-(\d{8}T\d{6}Z)-\d+-([0-9a-f]{8})\.sqlite3(?:\.gz)?(?:\.age)?")
 
 
@@ -38,11 +38,15 @@ class DamagedBackup(NoBackup):
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """A data file of a place. ``manifest`` is None if it is not a backup; ``problem`` has the reason."""
+    """A data file of a place. ``manifest`` is None if it is not a backup; ``problem`` has the reason.
+
+    ``has_both_files`` marks such a file if it was finished, and only its manifest cannot be used.
+    """
 
     name: str
     manifest: Manifest | None
     problem: str | None = None
+    has_both_files: bool = False
 
 
 def find_backups(place: Place) -> list[Found]:
@@ -52,11 +56,13 @@ def find_backups(place: Place) -> list[Found]:
     for name in names:
         if name.endswith(SUFFIX):
             data = name.removesuffix(SUFFIX)
+            if data not in names and ".sqlite3" not in data:
+                continue  # another program's file, which this user may not be allowed to read
             try:
                 manifest = read_manifest(place, data)
             except NoBackup as error:
-                if data in names or not data:
-                    unfinished.append(Found(data, None, str(error)))
+                if data in names:
+                    unfinished.append(Found(data, None, str(error), has_both_files=True))
                 continue
             if manifest.file not in names:
                 unfinished.append(Found(manifest.file, None, "its data file is missing"))
@@ -69,14 +75,11 @@ def find_backups(place: Place) -> list[Found]:
 
 
 def _oldest_first(manifests: list[Manifest]) -> list[Manifest]:
-    """Sort backups by time. Older releases round the time down, so the log index decides within their second."""
-    point_in_time = {each.moment for each in manifests}
-
-    def order(manifest: Manifest) -> tuple[datetime, int]:
-        second = manifest.moment.replace(microsecond=0)
-        return second if second in point_in_time else manifest.moment, manifest.index
-
-    return sorted(manifests, key=order)
+    """Sort backups by time, and those of one log by their place in it: a clock may be wrong, or a member behind."""
+    logs: dict[str, list[Manifest]] = {}
+    for each in sorted(manifests, key=lambda each: (each.term, each.index, each.moment)):
+        logs.setdefault(each.log, []).append(each)
+    return [logs[each.log].pop(0) for each in sorted(manifests, key=lambda each: (each.moment, each.index))]
 
 
 def read_manifest(place: Place, name: str) -> Manifest:
@@ -117,7 +120,7 @@ def prune(
         place.delete(name)
     before = (now or datetime.now(UTC)) - UNFINISHED_KEPT
     for each in found:
-        if each.manifest is None and _is_abandoned(each.name, owner, before):
+        if each.manifest is None and _is_abandoned(each.name, owner, before) and not each.has_both_files:
             place.delete(each.name + SUFFIX)
             place.delete(each.name)
             gone.append(each.name)
@@ -127,17 +130,18 @@ def prune(
 def _is_abandoned(name: str, owner: Owner, before: datetime) -> bool:
     """Return whether an unfinished file is one of the owner's, by its name, and was begun before that time."""
     made = _DEFAULT_NAME.fullmatch(name)
-    if made is None or not any(known.startswith(made[2]) for known in owner.backups):
-        return False
-    try:
-        return datetime.strptime(made[1], _STAMP).replace(tzinfo=UTC) < before
-    except ValueError:
-        return False
+    return bool(made and is_begun_before(name, before) and any(each.startswith(made[2]) for each in owner.backups))
+
+
+def is_begun_before(name: str, moment: datetime) -> bool:
+    """Return whether a file's name shows that its backup was begun in an earlier second."""
+    made = _DEFAULT_NAME.fullmatch(name)
+    return made is not None and made[1] < f"{moment.astimezone(UTC):{STAMP}}"
 
 
 def name_for(alias: str, moment: datetime, index: int, identity: str, *, compress: bool) -> str:
     """Return the default file name for a backup."""
-    return f"{alias}-{moment:{_STAMP}}-{index}-{identity[:8]}.sqlite3{'.gz' if compress else ''}"
+    return f"{alias}-{moment:{STAMP}}-{index}-{identity[:8]}.sqlite3{'.gz' if compress else ''}"
 
 
 def fetch(
@@ -210,12 +214,15 @@ def choose(found: Iterable[Found], place: Place, owner: Owner, name: str | None)
 
 
 def adopt(place: Place, owner: Owner, patterns: Iterable[str]) -> list[Manifest]:
-    """Return the backups that match the glob patterns and are not yet the owner's. Raises NoBackup."""
-    chosen: dict[str, Manifest] = {}
+    """Return the backups that match the glob patterns and are not yet the owner's. Raises NoBackup.
+
+    A backup of another alias needs its full name.
+    """
+    chosen: list[Manifest] = []
     found = [each.manifest for each in find_backups(place) if each.manifest is not None]
-    for pattern in patterns:
-        named = [each for each in found if fnmatchcase(each.file, pattern.removesuffix(SUFFIX))]
-        if not named:
-            raise NoBackup(f"there is no backup {pattern} in {place}; `manage.py raft backups` lists them")
-        chosen.update((each.file, each) for each in named)
-    return [each for each in chosen.values() if owner.whose(each) is not OwnerDescription.OWN]
+    for pattern in (each.removesuffix(SUFFIX) for each in patterns):
+        matching = (each for each in found if fnmatchcase(each.file, pattern))
+        if not (named := [each for each in matching if each.alias == owner.alias or each.file == pattern]):
+            raise NoBackup(f"there is no backup {pattern} of {owner.alias} in {place}; `raft backups` lists them")
+        chosen += named
+    return [each for each in dict.fromkeys(chosen) if owner.whose(each) is not OwnerDescription.OWN]

@@ -70,6 +70,11 @@ class Manifest:
         """Sixteen hexadecimal digits that the backups of one database share, as far as their manifests tell."""
         return hashlib.sha256((self.database or self.archive or self.alias).encode()).hexdigest()[:16]
 
+    @property
+    def log(self) -> str:
+        """What the backups share whose log indexes can be compared."""
+        return self.archive or self.database or self.file
+
     def encode(self) -> bytes:
         """Return the content of the manifest's file."""
         return json.dumps(asdict(self), indent=2).encode() + b"\n"
@@ -103,7 +108,7 @@ def decode_manifest(data: bytes) -> Manifest:
         if name not in value or not isinstance(value[name], types) or isinstance(value[name], bool):
             raise ManifestError(f"{name} is missing, or has the wrong type")
     manifest = Manifest(**{name: value[name] for name in _TYPES})
-    if not manifest.file or not manifest.file.isprintable() or "/" in manifest.file or manifest.file.startswith("."):
+    if not manifest.file.strip(".") or not manifest.file.isprintable() or "/" in manifest.file:
         raise ManifestError(f"its file name {manifest.file!r:.80} is invalid")
     if any(each is not None and not _ID.fullmatch(each) for each in (manifest.id, manifest.database)):
         raise ManifestError("its id, or that of its database, is invalid")

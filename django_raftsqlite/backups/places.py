@@ -23,6 +23,7 @@ from .object_stores import store_of
 
 BLOCK = 1024 * 1024
 LEFT_SECONDS = 24 * 3600.0
+_PARTIAL = ".*.[0-9]*.part"
 
 
 class PlaceError(Exception):
@@ -62,7 +63,7 @@ class Folder:
 
     def names(self, folder: str = "", behind: str = "") -> list[str]:
         found = filter(os.path.isfile, self._list(folder))  # Path.is_file() fails on another user's link in /tmp
-        return [path.name for path in found if path.name > behind and not path.name.endswith(".part")]
+        return [path.name for path in found if path.name > behind and not path.match(_PARTIAL)]
 
     def folders(self, folder: str = "") -> list[str]:
         return [path.name for path in self._list(folder) if path.is_dir()]
@@ -110,7 +111,7 @@ class Folder:
             with suppress(OSError):
                 if left.stat().st_size:  # an empty one may be about to be locked
                     left.unlink()
-        for left in folder.glob(".*.[0-9]*.part"):
+        for left in folder.glob(_PARTIAL):
             with suppress(OSError):
                 if time.time() - left.stat().st_mtime > LEFT_SECONDS:
                     left.unlink()

@@ -183,7 +183,7 @@ def replay(
         found = _base(backups, log, target, progress)
         if found is not None:
             base, end = found
-            if end is None and target.time is not None:
+            if target.time is not None:
                 _check_later(kept, name, later, target.time)
             newest, base = base, _fetch_base(kept, base, path, progress, on_damage)
             progress.say(f"applying the log entries from {base.index + 1} on")
@@ -224,15 +224,15 @@ def _fetch_base(
 
 
 def _check_later(kept: Kept, name: str, later: Iterable[str], time: datetime) -> None:
-    """Raise UnreachableTarget unless the end of the archive ``name`` was still the database's state at ``time``."""
+    """Raise UnreachableTarget unless the archive ``name`` still had the database's state at ``time``."""
     others = {each for each in later if kept.last_of(each) != kept.last_of(name)}
-    if all(kept.log_of(each).is_unwritten(_clock(time)) for each in others):
+    if all(unwritten := [kept.log_of(each).is_unwritten(_clock(time)) for each in others]):
         return
-    if _clock(time) > (end := kept.log_of(name).end()).clock:
+    if (has_ended := _clock(time) > (end := kept.log_of(name).end()).clock) or False in unwritten:
+        way = f"--to {written(time_of(end.clock))}" if has_ended else "the replaced site went on, and needs --from"
         raise UnreachableTarget(
             f"no backup leads to {time.isoformat()}: the database was rebuilt or recovered before that time, and has "
-            "no backup from in between. Choose the time of a later backup, or the last state before the rebuild: "
-            f"--to {written(time_of(end.clock))}"
+            f"no backup from in between. Choose the time of a later backup, or a state before the rebuild: {way}"
         )
 
 

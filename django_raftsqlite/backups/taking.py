@@ -36,7 +36,7 @@ from ..sqlite.determinism.connections import SQLiteConnection
 from ..sqlite.determinism.functions import register
 from ..sqlite.file.copying import BYTES_AT_ONCE, SPARE_BYTES, NoSpace, copy_database, need_space
 from ..sqlite.tables import Archive, State, load_archive, load_database, load_state
-from .keeping import find_backups, name_for
+from .keeping import NoBackup, find_backups, name_for, read_manifest
 from .manifest import SUFFIX, Manifest
 from .ownership import OwnerDescription, owner_of
 from .places import BLOCK, OpenStorage, Place, PlaceError, StoragePlace, blocks_of, check_kept, digest_of
@@ -144,7 +144,7 @@ class _BackupRun:
                     f"--adopt): {problem}"
                 )
             return manifest
-        except (PlaceError, NoSpace, UnusableKey, Undecryptable, OSError, Error, apsw.Error) as error:
+        except (PlaceError, NoBackup, NoSpace, UnusableKey, Undecryptable, OSError, Error, apsw.Error) as error:
             raise BackupFailed(str(error)) from error
 
     @contextmanager
@@ -311,6 +311,8 @@ class _BackupRun:
 
     def _store(self, kept: Path, manifest: Manifest) -> None:
         place, progress = self.place, self.progress
+        if taken := {manifest.file, manifest.file + SUFFIX}.intersection(place.names()):  # a failure removes both
+            raise PlaceError(f"{min(taken)} already exists in {place}: choose another name")
         with self._writing(f"writing {manifest.file} to {place}", manifest.size) as advance, kept.open("rb") as file:
             try:
                 place.write(manifest.file, file, advance)
@@ -321,11 +323,9 @@ class _BackupRun:
         try:
             with progress.step("verifying the stored backup", manifest.size) as advance:
                 check_kept(place, manifest.file, manifest.sha256, manifest.size, advance)
-            encoded = manifest.encode()
-            place.write(manifest.file + SUFFIX, io.BytesIO(encoded), lambda _: None)
-            with place.open(manifest.file + SUFFIX) as written:
-                if written.read() != encoded:
-                    raise PlaceError(f"the manifest in {place} is not what was written")
+            place.write(manifest.file + SUFFIX, io.BytesIO(manifest.encode()), lambda _: None)
+            if read_manifest(place, manifest.file) != manifest:
+                raise PlaceError(f"the manifest in {place} is not what was written")
         except BaseException:
             for name in (manifest.file + SUFFIX, manifest.file):
                 with suppress(PlaceError):

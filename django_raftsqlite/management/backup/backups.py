@@ -114,17 +114,18 @@ def destination(context: Context) -> tuple[Place, str | None]:
     return Folder(path.parent, context.config.mode), path.name
 
 
-def remove_old(context: Context, place: Place, keep: int, *, schedule: str | None = None) -> None:
-    """Remove all but the newest ``keep`` backups of that schedule, and the archived log that no backup needs."""
-    found, owner = find_backups(place), owner_for(context)
-    removed = prune(place, found, owner, keep, schedule=schedule)
+def remove_old(context: Context, place: Place, keep: int, taken: Manifest) -> None:
+    """Remove all but the newest ``keep`` backups of the kind just ``taken``, and the log that no backup needs."""
+    found, owner = sorted(find_backups(place), key=lambda each: each.manifest == taken), owner_for(context)
+    removed = prune(place, found, owner, keep, schedule=taken.schedule)
+    gone = [each.manifest for each in found if each.manifest is not None and each.name in removed]
     for name in removed:
         context.inform(f"removed {name}")
     left = [each.manifest for each in found if each.manifest is not None and each.name not in removed]
     _report_foreign_backups(context, place, left, owner)
     archive = context.config.archive
     has_archive = archive is not None and str(archive.open()) == str(place)
-    if has_archive and (segments := prune_archive(left, place, owner, context.config.backup_key)):
+    if has_archive and (segments := prune_archive(left, place, owner, context.config.backup_key, gone)):
         context.inform(f"removed {segments} segments of the log from before the oldest backup")
 
 

@@ -11,7 +11,7 @@ from django.core.management.base import CommandError
 from django.db import Error
 
 from ...backups.drill import Drill, Passed
-from ...backups.keeping import find_backups
+from ...backups.keeping import STAMP, find_backups
 from ...backups.places import Place
 from ...common import files, wording
 from ...locks import lock
@@ -27,7 +27,6 @@ PAUSES = {"passed": timedelta(days=6, hours=12), "failed": timedelta(hours=12)}
 """The pause after a drill, by its outcome: until the seventh night, or the next one."""
 FLOOR = 2**30
 """Bytes that a scheduled drill leaves free on the node's disk, or a tenth of a small disk."""
-_STAMP = "%Y%m%dT%H%M%SZ"
 
 
 def drill(context: Context, max_age: timedelta) -> None:
@@ -83,7 +82,7 @@ def _drill_if_due(context: Context) -> None:
 def _is_due(place: Place, folder: str) -> bool:
     now, marks = datetime.now(UTC), place.names(folder)
     return not any(
-        mark.endswith(outcome) and f"{now - pause:{_STAMP}}" < mark < f"{now + pause:{_STAMP}}"
+        mark.endswith(outcome) and f"{now - pause:{STAMP}}" < mark < f"{now + pause:{STAMP}}"
         for mark in marks
         for outcome, pause in PAUSES.items()
     )
@@ -92,7 +91,7 @@ def _is_due(place: Place, folder: str) -> bool:
 def _mark(place: Place, folder: str, outcome: str) -> None:
     for old in place.names(folder):
         place.delete(f"{folder}/{old}")
-    place.write(f"{folder}/{datetime.now(UTC):{_STAMP}}-{outcome}", io.BytesIO(b"\n"), lambda _: None)
+    place.write(f"{folder}/{datetime.now(UTC):{STAMP}}-{outcome}", io.BytesIO(b"\n"), lambda _: None)
 
 
 def _has_room(context: Context) -> bool:

@@ -15,9 +15,10 @@ from ...backups.manifest import Manifest
 from ...backups.ownership import Owner, OwnerDescription
 from ...backups.places import Place
 from ...backups.restoring import is_empty
-from ...backups.taking import take_backup
+from ...backups.taking import BackupFailed, take_backup
 from ...configuration.following import with_followers
 from ...locks import lock
+from ...signals import send_backup_finished
 from ...statistics import analyze
 from ...status import aliases, node_of
 from ..context import Context, configuration_of
@@ -69,6 +70,9 @@ def take_due_backups(context: Context, at: time, keep: int) -> bool:
             manifest = _take_if_due(Context(context.command, alias, context.options), since[alias], end, keep)
         except (CommandError, Error) as error:
             problems.append(f"{alias} has no nightly backup: {error}")
+            if not isinstance(error.__cause__, BackupFailed):  # which was sent already
+                node, place = configuration_of(alias).node.address, "the archive's storage"
+                send_backup_finished(alias, node=node, place=place, manifest=None, seconds=0.0, error=error)
             continue
         if manifest is None:
             complete = False
@@ -101,7 +105,7 @@ def _take_if_due(context: Context, since: datetime, until: datetime, keep: int) 
         manifest = take_backup(alias, config, place, compress=True, schedule=SCHEDULE)
         context.inform(f"took the nightly backup {manifest.file} in {place}")
         held.check()
-        remove_old(context, place, keep, schedule=SCHEDULE)
+        remove_old(context, place, keep, manifest)
     _update_statistics(context)
     return manifest
 

@@ -27,6 +27,7 @@ from ...node.registry import open_node
 from ...sqlite.determinism.connections import open_for_inspection
 from ...sqlite.file.copying import NoSpace
 from ...sqlite.replay.restoring import keep_counters, read_counters
+from ...status import aliases
 from ...storage import GroupStorage
 from ...storage.database import check_alias
 from ...storage.history import group_storages
@@ -54,6 +55,9 @@ def restore(context: Context, target: Target | None) -> None:
         catch_up(cluster.config, context.options["timeout"])
     found = [States.of(cluster) for cluster in clusters]
     check_origins(context, found)
+    of = found[0].newest().alias if found[0].name and context.options["database"] is None else context.alias
+    if of != context.alias and of in aliases():
+        raise CommandError(f"nothing was changed: that is a backup of {of}. To restore it, add --database {of}")
     steps = [Step(found[0], target)] if names_place(context) else _plan(context, found, target)
     with ExitStack() as stack:
         replacements, reached = [], {}

@@ -12,9 +12,10 @@ from tempfile import TemporaryDirectory
 
 import apsw
 from django.core.management.base import CommandError
+from django.db import DEFAULT_DB_ALIAS
 
 from ...backups.archived_log import End, UnreachableTarget, upload_seconds
-from ...backups.keeping import DamagedBackup, Found, choose, find_backups
+from ...backups.keeping import DamagedBackup, Found, choose, find_backups, is_begun_before
 from ...backups.manifest import Manifest
 from ...backups.ownership import Owner, OwnerDescription
 from ...backups.places import Place
@@ -131,16 +132,13 @@ class States:
         if target is not None and target.time is not None and target.time > datetime.now(UTC):
             raise CommandError(f"{target} is in the future")
         newest = self.newest()
-        if target is None:
+        kept = None if target is None or (target == NEWEST and newest.archive is None) else self._kept()
+        if target is None or (target == NEWEST and kept is None):
             self._report_newer_backups(newest)
-        if target is None or (target == NEWEST and newest.archive is None):
-            return lambda path: self._fetch_backup(newest, path)
+            return partial(self._fetch_backup, newest)
         if listed := [each for each in self.backups if each.moment == target.time]:
-            return lambda path: self._fetch_backup(listed[-1], path)
-        kept = self._kept()
+            return partial(self._fetch_backup, listed[-1])
         if kept is None:
-            if target == NEWEST:
-                return lambda path: self._fetch_backup(newest, path)
             raise CommandError(
                 f'point-in-time recovery needs an archive, but {self.place} has no directory "log", and '
                 'OPTIONS["archive"] is not set'
@@ -153,6 +151,16 @@ class States:
         kept = self._kept()
         if kept is None or state.base.archive is None:
             return
+        if state.base.archive in kept.left:
+            self.cluster.warn(
+                "Warning: the storage also has other writes since this backup, by a copy of this database or from "
+                "before it was reset to a disk image. To restore those, run this command on an empty database."
+            )
+        if kept.current not in {None, *(kept.last_of(each.archive or "") for each in self.backups)}:
+            self.cluster.warn(
+                f"Warning: this state lacks all writes since {self.cluster.alias} was rebuilt, recovered or edited. "
+                "They can be restored only after a new backup."
+            )
         try:
             end = kept.log_of(state.base.archive).end()
         except UnusableKey as error:
@@ -219,8 +227,14 @@ class States:
         raise CommandError(
             f"nothing was changed: the archive of {self.cluster.alias} in {kept.archive} ends at log index "
             f"{end.last}, but the cluster has entries up to {wanted}, which may belong to {target} "
-            f"({problem or 'see raft status'}). Try again, or accept the archive's last state: --to-index {end.last}"
+            f"({problem or 'see raft status'}). Try again, or accept the archive's last state: "
+            f"{self._to_index} {end.last}"
         )
+
+    @property
+    def _to_index(self) -> str:
+        """The option for advice. Without ``--database``, a log index would count in the log of ``default``."""
+        return ("" if self.cluster.alias == DEFAULT_DB_ALIAS else f"--database {self.cluster.alias} ") + "--to-index"
 
     def _status(self) -> NodeStatus | None:
         """Return the node's status. No node is started for a file, so this may be None. Raises the node's errors."""
@@ -257,11 +271,8 @@ class States:
             reached = replay(self.cluster.config, kept, target, path, progress, warn=warn, on_damage=on_damage)
         except UnreachableTarget as error:
             hidden = [each for each in self.alike if each.origin not in {own.origin for own in self.backups}]
-            if hidden:
-                raise UnreachableTarget(
-                    f"{error}\nOther databases have backups there, too:{self.listing(hidden)}"
-                ) from error
-            raise
+            others = f"\nOther databases have backups there, too:{self.listing(hidden)}" if hidden else ""
+            raise UnreachableTarget(str(error).replace("--to-index", self._to_index) + others) from error
         time = reached.time or reached.base.moment
         what = f"the state after log index {reached.index}, of {written(time)}"
         if not reached.complete and not current:
@@ -272,9 +283,11 @@ class States:
         self.cluster.warn(f"Warning: {problem}. The file is written anyway: check its content.")
 
     def _report_newer_backups(self, chosen: Manifest) -> None:
-        for each in self.manifests if self.name is None else ():
-            if each.moment > chosen.moment:
+        for each in self.found if self.name is None else ():
+            if each.manifest is None and not is_begun_before(each.name, chosen.moment):
+                self.cluster.warn(f"Warning: {each.name} may be newer than {chosen.file}, but {each.problem}.")
+            elif each.manifest is not None and each.manifest.moment > chosen.moment:
                 self.cluster.inform(
-                    f"{each.file} is newer than {chosen.file}, but is not known to belong to {self.cluster.alias}: "
-                    "name it to restore it"
+                    f"{each.name} is newer than {chosen.file} by its date, but is not known to hold a later state of "
+                    f"{self.cluster.alias}: name it to restore it"
                 )

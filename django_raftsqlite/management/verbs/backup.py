@@ -100,7 +100,7 @@ def _back_up(context: Context) -> None:
     if name is not None:
         _try_on_plain_sqlite(context)
     if context.options["keep"] is not None:
-        remove_old(context, place, context.options["keep"])
+        remove_old(context, place, context.options["keep"], manifest)
 
 
 def _try_on_plain_sqlite(context: Context) -> None:

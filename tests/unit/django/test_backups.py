@@ -347,7 +347,7 @@ class TestManifests:
         [
             {"format": 2},
             {"file": "../etc/passwd"},
-            {"file": ".hidden"},
+            {"file": ".."},
             {"index": "7"},
             {"index": True},
             {"size": -1},

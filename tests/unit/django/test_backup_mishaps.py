@@ -1,0 +1,287 @@
+"""Backups and restores after a mishap: a wrong clock, a damaged manifest, a name that is taken, a new archive."""
+
+from __future__ import annotations
+
+import io
+import shutil
+import sqlite3
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from dataclasses import replace
+from datetime import UTC, datetime
+from pathlib import Path
+from unittest.mock import DEFAULT, patch
+
+import pytest
+from django.core.management.base import CommandError
+
+from django_raftsqlite.backups import archived_log
+from django_raftsqlite.backups.archived_log import Log
+from django_raftsqlite.backups.keeping import find_backups, prune
+from django_raftsqlite.backups.manifest import Manifest
+from django_raftsqlite.backups.ownership import Owner
+from django_raftsqlite.backups.places import Folder, PlaceError
+from django_raftsqlite.backups.taking import take_backup
+from django_raftsqlite.management.commands import raft
+from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
+from django_raftsqlite.node.log.archive_segments import encode_segment
+from django_raftsqlite.node.registry import close_node, open_node
+from django_raftsqlite.signals import backup_finished
+from tests.support.nodes import eventually, read, write
+
+pytestmark = pytest.mark.slow
+
+
+class Shop:
+    """A standalone node with one table, whose backups are in ``kept``."""
+
+    def __init__(self, folder: Path, kept: Path, *, archive: bool) -> None:
+        folder.mkdir(exist_ok=True)
+        self.kept = kept
+        archived = ArchiveConfig(lambda: Folder(kept), 0.02, 10**6) if archive else None
+        self.config = NodeConfig(folder / "db.sqlite3", "localhost", ("localhost",), durable=False, archive=archived)
+
+    def raft(self, *arguments: object) -> str:
+        """Run a verb, and return all that it printed."""
+        said = io.StringIO()
+        options = raft.Command().create_parser("manage.py", "raft").parse_args(list(map(str, arguments)))
+        with patch("django_raftsqlite.management.context.Context.config", self.config):
+            raft.Command(stdout=said, stderr=said, no_color=True).handle(**vars(options))
+        return said.getvalue()
+
+    def add(self, row: str) -> str:
+        """Write a row, wait until it is archived, and return a time between it and the next row."""
+        node = open_node(self.config)
+        write(node, "CREATE TABLE IF NOT EXISTS t (x)")
+        write(node, "INSERT INTO t VALUES (?)", row)
+        if self.config.archive:
+            eventually(lambda: node.status()["archive"]["behind"] == 0, "everything is archived")
+        moment = datetime.now(UTC)
+        eventually(lambda: (datetime.now(UTC) - moment).total_seconds() > 0.001, "the log's clock has moved on")
+        return moment.isoformat()
+
+    def rows(self) -> str:
+        return "".join(x for (x,) in read(open_node(self.config), "SELECT x FROM t"))
+
+    def back_up(self, alias: str = "default", **changes: object) -> Manifest:
+        manifest = replace(take_backup(alias, self.config, Folder(self.kept)), **changes)
+        (self.kept / f"{manifest.file}.json").write_bytes(manifest.encode())
+        return manifest
+
+    def begin_another_archive(self) -> None:
+        former = open_node(self.config).status()["archive"]["name"]
+        close_node(self.config.name)
+        with closing(sqlite3.connect(self.config.name)) as other:
+            other.execute("CREATE TABLE edited_by_hand (x)")
+        eventually(lambda: open_node(self.config).status()["archive"]["name"] not in {None, former}, "it has begun")
+
+
+NewShop = Callable[..., Shop]
+
+
+@pytest.fixture
+def kept(tmp_path: Path) -> Path:
+    (tmp_path / "kept").mkdir()
+    return tmp_path / "kept"
+
+
+@pytest.fixture
+def new_shop(tmp_path: Path, kept: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[NewShop]:
+    monkeypatch.setattr(archived_log, "POLL_SECONDS", 0.02)
+    made: list[Shop] = []
+
+    def make(name: str = "shop", *, archive: bool = True) -> Shop:
+        made.append(Shop(tmp_path / name, kept, archive=archive))
+        return made[-1]
+
+    yield make
+    for each in made:
+        close_node(each.config.name)
+
+
+def test_a_backup_leaves_a_file_with_the_name_of_its_manifest_alone(new_shop: NewShop, kept: Path) -> None:
+    shop = new_shop(archive=False)
+    shop.add("a")
+    (kept / "shop.json").write_text("a fixture")
+    with pytest.raises(CommandError, match=r"shop\.json already exists"):
+        shop.raft("backup", kept / "shop")
+    assert {path.name: path.read_text() for path in kept.iterdir()} == {"shop.json": "a fixture"}
+
+
+def test_a_backup_of_any_name_can_be_restored_or_is_refused(new_shop: NewShop, kept: Path) -> None:
+    shop = new_shop(archive=False)
+    shop.add("a")
+    with pytest.raises(CommandError, match=r"its file name .* is invalid"):
+        shop.raft("backup", kept / "pasted\r")
+    assert not list(kept.iterdir())
+    for name in (".hidden.sqlite3", "first.part"):
+        shop.raft("backup", kept / name)
+        assert name in shop.raft("restore", kept / name, "--yes")
+
+
+def test_json_files_of_other_programs_are_not_opened(kept: Path) -> None:
+    """In /var/tmp, they may be another user's."""
+    (kept / "private.json").touch()
+    with patch.object(Folder, "open", side_effect=PlaceError("Permission denied")):
+        assert find_backups(Folder(kept)) == []
+
+
+@pytest.mark.parametrize("lost", ["", ".json", "half of the manifest"])
+def test_a_restore_warns_of_a_newer_backup_that_has_lost_a_file(new_shop: NewShop, kept: Path, lost: str) -> None:
+    shop = new_shop(archive=False)
+    shop.add("a")
+    shop.back_up()
+    shop.add("b")
+    newest = shop.back_up().file
+    if " " in lost:
+        (kept / f"{newest}.json").write_text("{")
+    else:
+        (kept / f"{newest}{lost}").unlink()
+    (kept / (older := "default-20200101T000000Z-1-aaaaaaaa.sqlite3")).touch()
+    said = shop.raft("restore", kept, "--yes")
+    assert f"Warning: {newest}" in said and older not in said
+
+
+def test_a_backup_with_an_unusable_manifest_is_not_removed_as_unfinished(new_shop: NewShop, kept: Path) -> None:
+    shop = new_shop(archive=False)
+    shop.add("a")
+    manifest, place = shop.back_up(format=2), Folder(kept)
+    owner = Owner("default", backups=frozenset({manifest.identity}))
+    assert prune(place, find_backups(place), owner, 1, datetime(2999, 1, 1, tzinfo=UTC)) == []
+
+
+@pytest.mark.parametrize("archive", [False, True])
+def test_the_log_decides_which_backup_is_newest_whatever_the_clocks_say(
+    new_shop: NewShop, kept: Path, archive: bool
+) -> None:
+    """A member that was cut off also gives an old state a late time."""
+    shop = new_shop(archive=archive)
+    shop.add("a")
+    stale = shop.back_up(time="2999-01-01T00:00:00+00:00")
+    shop.add("b")
+    shop.back_up()
+    assert stale.file in shop.raft("restore", kept, "--yes")
+    assert shop.rows() == "ab"
+    assert f"removed {stale.file}" in shop.raft("backup", kept, "--keep", 1)
+
+
+def test_keep_never_removes_the_backup_that_it_has_just_taken(new_shop: NewShop, kept: Path) -> None:
+    shop = new_shop(archive=False)
+    shop.add("a")
+    shop.back_up(time="2999-01-01T00:00:00+00:00", archive="ab" * 16)
+    shop.raft("backup", kept / "now", "--keep", 1)
+    assert (kept / "now").exists()
+
+
+def test_the_backups_of_another_alias_are_adopted_only_by_their_full_name(new_shop: NewShop, kept: Path) -> None:
+    old, new = new_shop("old", archive=False), new_shop("new", archive=False)
+    old.add("a")
+    site, uploads = old.back_up().file, old.back_up("files").file
+    with pytest.raises(CommandError, match=r"there is no backup files-\* of default"):
+        new.raft("backups", kept, "--adopt", "files-*")
+    assert new.raft("backups", kept, "--adopt", "*") == f"{site} now belongs to default\n"
+    assert uploads in new.raft("backups", kept, "--adopt", uploads)
+
+
+def test_a_backup_of_the_sites_other_database_needs_a_named_target(
+    new_shop: NewShop, kept: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("django_raftsqlite.management.backup.restoring.aliases", lambda: ["default", "files"])
+    shop = new_shop(archive=False)
+    shop.add("a")
+    uploads = kept / shop.back_up("files").file
+    with pytest.raises(CommandError, match="add --database files"):
+        shop.raft("restore", uploads, "--yes")
+    assert "default holds" in shop.raft("restore", uploads, "--yes", "--database", "default")
+
+
+def test_advice_with_a_log_index_names_the_database_whose_index_it_is(new_shop: NewShop, kept: Path) -> None:
+    shop = new_shop()
+    shop.add("a")
+    shop.back_up("files")
+    for row in "bc":
+        shop.add(row)
+    sorted(kept.rglob("*.entries.gz"))[-2].unlink()
+    with pytest.raises(CommandError, match=r"that gap is --database files --to-index \d+"):
+        shop.raft("restore", "--database", "files", "--into", kept / "past")
+
+
+def test_the_signal_tells_of_a_nightly_backup_that_fails_before_it_begins(new_shop: NewShop) -> None:
+    shop, errors = new_shop(), []
+
+    def receiver(error: Exception | None, **_: object) -> None:
+        errors.append(str(error))
+
+    backup_finished.connect(receiver)
+    stubs = {"archived_aliases": lambda: ["default"], "lock": DEFAULT, "node_of": DEFAULT}
+    with (
+        patch.multiple("django_raftsqlite.management.backup.nightly", **stubs),
+        patch.object(Folder, "names", side_effect=PlaceError("403 Forbidden")),
+        pytest.raises(CommandError),
+    ):
+        shop.raft("backup", "--nightly", "03:00")
+    assert errors == ["403 Forbidden"]
+
+
+def test_a_new_archive_is_reported_until_its_first_backup(new_shop: NewShop, kept: Path) -> None:
+    """The former archive goes with its last backup."""
+    shop = new_shop()
+    shop.add("a")
+    former = kept / "log" / shop.back_up().archive
+    assert open_node(shop.config).status()["archive"]["gap"] is None
+    shop.begin_another_archive()
+    shop.add("b")
+    assert open_node(shop.config).status()["archive"]["gap"] is not None
+    assert "lacks all writes since" in shop.raft("restore", "--into", kept.parent / "stale")
+    shop.raft("backup", "--keep", 2)
+    assert list(former.rglob("*.gz"))
+    shop.raft("backup", "--keep", 2)
+    assert not list(former.rglob("*.gz"))
+    close_node(shop.config.name)  # the status reads its note of the last backup only every few seconds
+    shop.add("c")
+    assert open_node(shop.config).status()["archive"]["gap"] is None
+    assert "Warning" not in shop.raft("restore", "--into", kept.parent / "newest")
+
+
+def test_a_time_after_a_rebuild_never_gives_the_state_of_the_old_site_that_still_runs(new_shop: NewShop) -> None:
+    old, new = new_shop("old"), new_shop("new")
+    old.add("a")
+    origin = old.back_up().origin
+    before = old.add("b")
+    new.raft("restore", "--to", before)
+    new.add("N")
+    after = old.add("c")
+    old.add("d")
+    with pytest.raises(CommandError, match="no backup leads to"):
+        new.raft("restore", "--to", after, "--yes")
+    new.raft("restore", "--to", before, "--yes")
+    assert new.rows() == "ab"
+    new.raft("restore", "--to", after, "--yes", "--from", origin)
+    assert new.rows() == "abc"
+
+
+def test_a_machine_from_a_disk_image_is_told_how_to_get_the_later_writes(new_shop: NewShop, tmp_path: Path) -> None:
+    shop = new_shop()
+    shop.add("a")
+    shop.back_up()
+    close_node(shop.config.name)
+    shutil.copytree(tmp_path / "shop", tmp_path / "image")
+    moment = [shop.add(row) for row in "bcd"][1]
+    close_node(shop.config.name)
+    image, empty = new_shop("image"), new_shop("empty")
+    eventually(lambda: open_node(image.config).status()["archive"]["left"], "it has noticed the later entries")
+    assert "run this command on an empty database" in image.raft("restore", "--to", moment, "--yes")
+    empty.raft("restore", "--to", moment)
+    assert (image.rows(), empty.rows()) == ("a", "abc")
+
+
+def test_an_archive_that_ends_with_an_election_has_the_time_of_its_last_write(new_shop: NewShop, kept: Path) -> None:
+    shop = new_shop()
+    shop.add("a")
+    archive = shop.back_up().archive
+    close_node(shop.config.name)
+    log = Log(Folder(kept), archive)
+    last, clock = log.end()
+    name, data = encode_segment(bytes.fromhex(archive), [(last + 1, 9, b"")])
+    (kept / name.path(bytes.fromhex(archive))).write_bytes(data)
+    assert log.end() == (last + 1, clock)
