@@ -6,7 +6,7 @@ import gzip
 import re
 import zlib
 from collections.abc import Callable, Iterable
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from fnmatch import fnmatchcase
@@ -38,38 +38,29 @@ class DamagedBackup(NoBackup):
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """A data file of a place. ``manifest`` is None if it is not a backup; ``problem`` has the reason.
-
-    ``has_both_files`` marks such a file if it was finished, and only its manifest cannot be used.
-    """
+    """A data file of a place. ``manifest`` is None if it is not a backup; ``problem`` has the reason."""
 
     name: str
     manifest: Manifest | None
     problem: str | None = None
-    has_both_files: bool = False
 
 
 def find_backups(place: Place) -> list[Found]:
     """Return the data files of a place: backups, oldest first, then the other files. Raises PlaceError."""
     names = set(place.names())
     found, unfinished = [], []
-    for name in names:
-        if name.endswith(SUFFIX):
-            data = name.removesuffix(SUFFIX)
-            if data not in names and ".sqlite3" not in data:
-                continue  # another program's file, which this user may not be allowed to read
+    for name in {each.removesuffix(SUFFIX) for each in names}:
+        if name + SUFFIX not in names:
+            if ".sqlite3" in name:
+                unfinished.append(Found(name, None, "it has no manifest: it was not finished, or is being written"))
+        elif name in names:
             try:
-                manifest = read_manifest(place, data)
+                found.append(read_manifest(place, name))
             except NoBackup as error:
-                if data in names:
-                    unfinished.append(Found(data, None, str(error), has_both_files=True))
-                continue
-            if manifest.file not in names:
-                unfinished.append(Found(manifest.file, None, "its data file is missing"))
-            else:
-                found.append(manifest)
-        elif f"{name}{SUFFIX}" not in names and ".sqlite3" in name:
-            unfinished.append(Found(name, None, "it has no manifest: it was not finished, or is being written"))
+                unfinished.append(Found(name, None, str(error)))
+        elif ".sqlite3" in name:  # this user may not be allowed to read the files of other programs
+            with suppress(NoBackup):
+                unfinished.append(Found(read_manifest(place, name).file, None, "its data file is missing"))
     complete = [Found(each.file, each) for each in _oldest_first(found)]
     return [*complete, *sorted(unfinished, key=lambda each: each.name)]
 
@@ -77,9 +68,10 @@ def find_backups(place: Place) -> list[Found]:
 def _oldest_first(manifests: list[Manifest]) -> list[Manifest]:
     """Sort backups by time, and those of one log by their place in it: a clock may be wrong, or a member behind."""
     logs: dict[str, list[Manifest]] = {}
+    log_of = {each: logs.setdefault(each.archive or each.database or each.file, []) for each in manifests}
     for each in sorted(manifests, key=lambda each: (each.term, each.index, each.moment)):
-        logs.setdefault(each.log, []).append(each)
-    return [logs[each.log].pop(0) for each in sorted(manifests, key=lambda each: (each.moment, each.index))]
+        log_of[each].append(each)
+    return [log_of[each].pop(0) for each in sorted(manifests, key=lambda each: (each.moment, each.index))]
 
 
 def read_manifest(place: Place, name: str) -> Manifest:
@@ -115,15 +107,12 @@ def prune(
     kept = owner.removable(each.manifest for each in found if each.manifest is not None)
     kept = [each for each in kept if each.schedule == schedule]
     gone = [each.file for each in kept[: max(len(kept) - keep, 0)]]
+    before, names = (now or datetime.now(UTC)) - UNFINISHED_KEPT, set(place.names())
+    unusable = [each.name for each in found if each.manifest is None]
+    gone += [name for name in unusable if not {name, name + SUFFIX} <= names and _is_abandoned(name, owner, before)]
     for name in gone:
         place.delete(name + SUFFIX)
         place.delete(name)
-    before = (now or datetime.now(UTC)) - UNFINISHED_KEPT
-    for each in found:
-        if each.manifest is None and _is_abandoned(each.name, owner, before) and not each.has_both_files:
-            place.delete(each.name + SUFFIX)
-            place.delete(each.name)
-            gone.append(each.name)
     return gone
 
 
@@ -204,12 +193,7 @@ def choose(found: Iterable[Found], place: Place, owner: Owner, name: str | None)
         raise NoBackup(f"there is no backup in {place}")
     own = owner.restorable(complete)
     if not own:
-        newest = {(each.database, each.alias, each.node): each for each in complete}
-        listed = "".join(f"\n  {each.file}, of {each.alias} on {each.node}" for each in newest.values())
-        raise NoBackup(
-            f"it is not clear which backup in {place} belongs to {owner.alias}: name the one that you want. The "
-            f"newest of each database:{listed}"
-        )
+        raise NoBackup(f"no backup in {place} is known to belong to {owner.alias}; `raft backups` lists them")
     return own[-1]
 
 

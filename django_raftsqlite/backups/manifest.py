@@ -70,11 +70,6 @@ class Manifest:
         """Sixteen hexadecimal digits that the backups of one database share, as far as their manifests tell."""
         return hashlib.sha256((self.database or self.archive or self.alias).encode()).hexdigest()[:16]
 
-    @property
-    def log(self) -> str:
-        """What the backups share whose log indexes can be compared."""
-        return self.archive or self.database or self.file
-
     def encode(self) -> bytes:
         """Return the content of the manifest's file."""
         return json.dumps(asdict(self), indent=2).encode() + b"\n"

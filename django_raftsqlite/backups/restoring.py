@@ -29,10 +29,9 @@ T = TypeVar("T")
 
 TIMEOUT_SECONDS = 600.0
 """The timeout for each step of a restore: sending one part of the file, or applying the whole file."""
-
-
 SPACE = 4
 """The copies of the file that a member writes: parts in the log and the database, the assembled file, and the WAL."""
+_FAILURES = (UnfitFile, NoBackup, UnreachableTarget, UnusableKey, PlaceError, NoSpace, OSError, Error, apsw.Error)
 
 
 class RestoreFailed(Exception):
@@ -88,17 +87,7 @@ def restore_errors() -> Iterator[None]:
     """Turn the errors of a backup, an archive or a disk into RestoreFailed."""
     try:
         yield
-    except (
-        UnfitFile,
-        NoBackup,
-        UnreachableTarget,
-        UnusableKey,
-        PlaceError,
-        NoSpace,
-        OSError,
-        Error,
-        apsw.Error,
-    ) as error:
+    except _FAILURES as error:
         raise RestoreFailed(str(error)) from error
 
 

@@ -89,23 +89,23 @@ def named_path(text: str) -> Path:
     return Path(text).absolute()
 
 
-def destination(context: Context) -> tuple[Place, str | None]:
-    """Return the place that DEST or ``--storage`` names, and the file's name if one was given.
-
-    Without either, the place is the archive's storage.
-    """
-    dest, storage = context.options["dest"], context.options["storage"]
-    if storage is not None:
-        if dest is not None:
-            raise CommandError("give a DEST or --storage, not both")
-        return storage_place(storage, context.alias), None
-    if dest is None:
-        if context.config.archive is not None:
-            return context.config.archive.open(), None
+def stored_place(context: Context, advice: str) -> Place:
+    """Return the place in ``--storage``, or else in the archive's storage. Raises CommandError with the advice."""
+    if (storage := context.options.get("storage")) is not None:
+        return storage_place(storage, context.alias)
+    if context.config.archive is None:
         raise CommandError(
-            'give a destination: a DEST, or --storage with one of STORAGES. OPTIONS["archive"] is not set for '
-            f"{context.alias}"
+            f'{advice}, or --storage with one of STORAGES. OPTIONS["archive"] is not set for {context.alias}'
         )
+    return context.config.archive.open()
+
+
+def destination(context: Context) -> tuple[Place, str | None]:
+    """Return the place that DEST names, or else the :func:`stored_place`, and the file's name if one was given."""
+    if (dest := context.options["dest"]) is None:
+        return stored_place(context, "give a destination: a DEST"), None
+    if context.options["storage"] is not None:
+        raise CommandError("give a DEST or --storage, not both")
     path = named_path(dest)
     if path.is_dir():
         return Folder(path, context.config.mode), None

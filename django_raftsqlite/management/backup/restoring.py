@@ -12,20 +12,15 @@ import apsw
 from django.core.management.base import CommandError
 from django.db import DatabaseError
 
-from ...backups.archived_log import UnreachableTarget
-from ...backups.keeping import NoBackup
 from ...backups.manifest import Manifest
 from ...backups.ownership import record_source
-from ...backups.places import PlaceError
 from ...backups.point_in_time import NEWEST, Target, written
-from ...backups.restoring import Ready, catch_up, from_fetched
-from ...common.encryption import UnusableKey
+from ...backups.restoring import Ready, RestoreFailed, catch_up, from_fetched, restore_errors
 from ...common.protocols import KEPT_COUNTERS_SINCE
 from ...exceptions import NotSupportedError
 from ...node.log.archive_keys import require_plain
 from ...node.registry import open_node
 from ...sqlite.determinism.connections import open_for_inspection
-from ...sqlite.file.copying import NoSpace
 from ...sqlite.replay.restoring import keep_counters, read_counters
 from ...status import aliases
 from ...storage import GroupStorage
@@ -162,7 +157,7 @@ def continue_ids(states: States, state: State, ready: Ready) -> None:
     is_own = states.is_own(state.base)
     is_known, until = is_own and all(highest.get(name, 0) >= last for name, last in restored.items()), state.moment
     if restored and not (is_known and state.base.lineage == status["lineage"]):
-        with suppress(CommandError, UnreachableTarget, NoBackup, NoSpace, UnusableKey, PlaceError, OSError):
+        with suppress(CommandError, RestoreFailed), restore_errors():
             until, is_known = states.replay_rest(state, ready.path.parent, note), is_own
     keep_counters(ready.path, highest)
     if restored and not is_known:

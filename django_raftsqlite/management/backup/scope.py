@@ -11,14 +11,14 @@ from typing import cast
 from django.core.management.base import CommandError
 
 from ...backups.manifest import SUFFIX
-from ...backups.places import Folder, Place, storage_place
+from ...backups.places import Folder, Place
 from ...common.encryption import KeyFile
 from ...configuration.purposes import only_caches
 from ...node.log.archive_segments import ROOT
 from ...sqlite.file.recognition import explain_non_database
 from ...status import aliases
 from ..context import Context, configuration_of
-from .backups import named_path
+from .backups import named_path, stored_place
 from .nightly import archived_aliases
 
 
@@ -92,20 +92,10 @@ def key_for(context: Context) -> KeyFile:
 
 
 def source(context: Context) -> tuple[Place, str | None]:
-    """Return the place that SOURCE or ``--storage`` names, and the file's name (None for the newest).
-
-    Without either, the place is the archive's storage.
-    """
-    named, storage = context.options.get("source", context.options.get("dest")), context.options.get("storage")
-    if storage is not None:
-        return storage_place(storage, context.alias), named
-    if named is None:
-        if context.config.archive is not None:
-            return context.config.archive.open(), None
-        raise CommandError(
-            "name what to restore or list: a path, or --storage with one of STORAGES. "
-            f'OPTIONS["archive"] is not set for {context.alias}'
-        )
+    """Return the place that SOURCE names, or the :func:`stored_place`, and the file's name (None for the newest)."""
+    named = context.options.get("source", context.options.get("dest"))
+    if named is None or context.options.get("storage") is not None:
+        return stored_place(context, "name what to restore or list: a path"), named
     path = named_path(named)
     if path.is_dir():
         within = path / "raftsqlite" / context.alias  # as in a copy of a whole storage

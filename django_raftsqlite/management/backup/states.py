@@ -156,7 +156,7 @@ class States:
                 "Warning: the storage also has other writes since this backup, by a copy of this database or from "
                 "before it was reset to a disk image. To restore those, run this command on an empty database."
             )
-        if kept.current not in {None, *(kept.last_of(each.archive or "") for each in self.backups)}:
+        if kept.current not in {None, *(kept.last_of(each.archive or "") for each in self.manifests)}:
             self.cluster.warn(
                 f"Warning: this state lacks all writes since {self.cluster.alias} was rebuilt, recovered or edited. "
                 "They can be restored only after a new backup."

@@ -7,6 +7,7 @@ import logging
 import os
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext, suppress
+from functools import cache
 from itertools import dropwhile, takewhile, tee
 from math import inf
 from typing import Any
@@ -19,7 +20,7 @@ from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ...raft.storage.abort_records import AbortPhase
 from ...sqlite.tables import Archive
-from ..api import ArchiveConfig, ArchiveStore
+from ..api import ArchiveConfig
 from ..apply.applier import Applier
 from ..cluster.leader import Leader
 from ..cluster.member_reports import MemberReports
@@ -113,7 +114,7 @@ class Archiver(NodePart):
         self._config = config
         self._entry_fetcher = missing
         self._worker = Worker(f"raftsqlite-archive {name}", driver)
-        self._store: ArchiveStore | None = None
+        self._opened = cache(config.open)
         self._term: int | None = None  # the term in which this leader found out where to continue
         self._led: tuple[int, int] | None = None  # the term, and the commit index when this node began to lead
         self._busy_since: float | None = None
@@ -493,11 +494,6 @@ class Archiver(NodePart):
         return None
 
     # Helpers ----------------------------------------------------------------------------------------------
-
-    def _opened(self) -> ArchiveStore:
-        if self._store is None:
-            self._store = self._config.open()
-        return self._store
 
     def _run(self, job: Callable[[], Any], done: Callable[[Any], None]) -> None:
         self._busy_since = monotonic()

@@ -125,11 +125,8 @@ class Drills:
 
     def newest(self, reports: Iterable[Mapping[str, Any]]) -> dict[str, float]:
         """Map each outcome, such as "passed", to the time of the last such drill on this or any reporting member."""
-        found: dict[str, float] = {}
-        for drills in (self.own(), *(report.get("drills") or {} for report in reports)):
-            for outcome, time in drills.items():
-                found[outcome] = max(found.get(outcome, 0.0), time)
-        return found
+        told = [self.own(), *(report.get("drills") or {} for report in reports)]
+        return {outcome: max(each.get(outcome, 0.0) for each in told) for drills in told for outcome in drills}
 
 
 def drill_note(folder: Path, outcome: str) -> Path:
