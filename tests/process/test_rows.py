@@ -83,6 +83,13 @@ def test_after_a_load_a_row_is_not_given_to_another_row_with_its_parents_id(site
     assert site("Order.objects.count()") == 0
 
 
+def test_after_a_flush_a_row_is_not_given_to_another_row_with_its_parents_id(site):
+    flush = "call_command('flush', interactive=False)"
+    then = site(flush, "Order.objects.create(customer=Customer.objects.create(name='Bert'))", "now()")
+    assert site(flush, "Customer.objects.create(name='Carl').pk") == 1
+    assert "same ids: store.Customer 1" in site.raft(f"rows store.Order 1 --to {then}", status=1)
+
+
 MIGRATIONS = {
     "0001_initial": """
         m.CreateModel("Tag", [("id", AutoField(primary_key=True))]),

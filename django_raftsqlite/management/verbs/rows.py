@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import closing
 from datetime import datetime
 from functools import partial
+from pathlib import Path
 from posixpath import splitext
 from typing import Any
 
@@ -24,6 +26,8 @@ from ...backups.taking import scratch_folder
 from ...gateway import gateway
 from ...gateway.connections import serializable
 from ...postgresql.marker import MARKER
+from ...sqlite.determinism.connections import open_for_inspection
+from ...sqlite.replay.restoring import read_counters
 from ...sqlite.tables import LAST_LOAD, load_number
 from ...storage import GroupStorage
 from ...storage.history import History, file_fields
@@ -74,10 +78,12 @@ def run(context: Context) -> None:
                 _refuse(cluster, "these migrations lie in between, and may have changed the rows", obstacles)
                 lost = LostRows(past, _named(past, model, keys, time, cluster.alias))
                 _refuse(cluster, "these columns are gone", past.dropped)
-                if _may_repeat_ids(states, state):
+                if _may_repeat_ids(states, state, folder / "past.sqlite3"):
                     targets = {other for row in (*lost.missing, *lost.changed) for _, other in past.referred(row)}
                     others = _listed(row for row in targets if row.live not in (None, row.values))
-                    _refuse(cluster, "after a load or a rebuild, these may be other rows with the same ids", others)
+                    _refuse(
+                        cluster, "after a load, flush or rebuild, other rows may have the same ids", others
+                    )
         _show(cluster, lost)
         if cluster.options["dry_run"]:
             cluster.inform("Nothing was changed, because of --dry-run.")
@@ -119,11 +125,12 @@ def _refuse(cluster: Context, problem: str, names: Sequence[str]) -> None:
         )
 
 
-def _may_repeat_ids(states: States, state: State) -> bool:
-    """Return whether the cluster may have given an id to another row since a past state."""
-    with gateway(states.cluster.alias).reading() as reader:
-        is_foreign = state.base.archive not in (states.owner.archive, *states.owner.left)
-        return is_foreign or load_number(reader, LAST_LOAD) > state.index
+def _may_repeat_ids(states: States, state: State, path: Path) -> bool:
+    """Return whether the cluster may have given an id to another row since the past state in ``path``."""
+    with gateway(states.cluster.alias).reading() as reader, closing(open_for_inspection(path)) as past:
+        is_foreign, live = state.base.archive not in (states.owner.archive, *states.owner.left), read_counters(reader)
+        was_reset = any(live.get(table, 0) < last for table, last in read_counters(past).items())
+        return is_foreign or was_reset or load_number(reader, LAST_LOAD) > state.index
 
 
 def _listed(rows: Iterable[Row], fields: Iterable[tuple[Row, Any]] = ()) -> list[str]:
