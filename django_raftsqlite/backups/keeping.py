@@ -5,7 +5,7 @@ from __future__ import annotations
 import gzip
 import re
 import zlib
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -89,7 +89,7 @@ def read_manifest(place: Place, name: str) -> Manifest:
 
 def prune(
     place: Place,
-    found: Iterable[Found],
+    found: Collection[Found],
     owner: Owner,
     keep: int,
     now: datetime | None = None,
@@ -103,7 +103,6 @@ def prune(
 
     The manifest is removed first, so that a half-removed backup does not count as one. Raises PlaceError.
     """
-    found = list(found)
     kept = owner.removable(each.manifest for each in found if each.manifest is not None)
     kept = [each for each in kept if each.schedule == schedule]
     gone = [each.file for each in kept[: max(len(kept) - keep, 0)]]
@@ -178,9 +177,8 @@ def _decrypt(path: Path, key: KeyFile) -> tuple[str, int]:
             return digest_of(target)
 
 
-def choose(found: Iterable[Found], place: Place, owner: Owner, name: str | None) -> Manifest:
+def choose(found: Collection[Found], place: Place, owner: Owner, name: str | None) -> Manifest:
     """Return the backup with that name, of any database, or else the owner's newest. Raises NoBackup."""
-    found = list(found)
     if name is not None:
         for each in found:
             if each.name == name.removesuffix(SUFFIX):

@@ -81,9 +81,7 @@ def run(context: Context) -> None:
                 if _may_repeat_ids(states, state, folder / "past.sqlite3"):
                     targets = {other for row in (*lost.missing, *lost.changed) for _, other in past.referred(row)}
                     others = _listed(row for row in targets if row.live not in (None, row.values))
-                    _refuse(
-                        cluster, "after a load, flush or rebuild, other rows may have the same ids", others
-                    )
+                    _refuse(cluster, "after a load, flush or rebuild, other rows may have the same ids", others)
         _show(cluster, lost)
         if cluster.options["dry_run"]:
             cluster.inform("Nothing was changed, because of --dry-run.")
