@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import json
-import os
 import re
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -18,6 +15,7 @@ from django_raftsqlite.configuration import configure
 from django_raftsqlite.management.commands import raft
 from django_raftsqlite.management.serve.served import NODE_STOP_SECONDS
 from tests.support.deploy_files import DEPLOY, ROOT, command_of_image
+from tests.support.sites import Site
 
 
 def compose() -> dict[str, Any]:
@@ -86,16 +84,8 @@ def test_every_process_is_given_settings_without_a_fault(tmp_path: Path, monkeyp
 @pytest.mark.slow
 def test_gunicorn_takes_the_command_line_of_the_image(tmp_path: Path) -> None:
     program, *words = options_of_image().command
-    done = subprocess.run(
-        [sys.executable, "-m", program, "--check-config", *words],
-        cwd=ROOT / "testproject",
-        env={**os.environ, "TESTPROJECT_DATA": str(tmp_path), "DJANGO_SETTINGS_MODULE": "project.settings"},
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
-    assert done.returncode == 0, f"{words}: {done.stderr}"
+    site = Site(ROOT / "testproject", "project.settings")
+    site.run("-m", program, "--check-config", *words, TESTPROJECT_DATA=str(tmp_path))
 
 
 def test_every_platform_gives_the_web_server_and_then_the_node_the_time_to_end() -> None:

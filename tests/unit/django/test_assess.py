@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import re
-import subprocess
-import sys
 from contextlib import closing
 from textwrap import dedent
 
@@ -17,8 +14,8 @@ from django_raftsqlite.assessing.raw_sql import fallbacks, raw_sql
 from django_raftsqlite.assessing.sources import Source
 from django_raftsqlite.configuration.setups import postgresql_setup, sqlite_setup
 from django_raftsqlite.configuration.sql import register_django_functions
-from tests.support.deadlines import scaled
 from tests.support.pages import setups
+from tests.support.sites import Site
 
 
 @pytest.fixture(scope="module")
@@ -272,12 +269,8 @@ def add(folder, files):
 
 
 def manage(folder, *words):
-    environment = {**os.environ, "DJANGO_SETTINGS_MODULE": "config", "PYTHONDONTWRITEBYTECODE": "1"}
-    command = [sys.executable, "manage.py", *words]
-    done = subprocess.run(
-        command, cwd=folder, env=environment, capture_output=True, text=True, timeout=scaled(120), check=False
-    )
-    return done.returncode, done.stdout + done.stderr
+    done = Site(folder, "config").manage(*words, status=None, PYTHONDONTWRITEBYTECODE="1")
+    return done.status, done.with_stderr
 
 
 @pytest.mark.slow

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
 import sys
 from pathlib import Path
 from typing import Any
@@ -21,6 +20,7 @@ from ledger.models import Event
 from django_raftsqlite import creation as module
 from django_raftsqlite.base import DatabaseWrapper
 from django_raftsqlite.configuration import TEST, configure
+from tests.support.sites import Site
 
 pytestmark = pytest.mark.slow
 
@@ -47,16 +47,10 @@ def run_tests(tmp_path: Path, *arguments: str, program: str = "manage.py", **env
     """Run the test project's tests in a process of its own; return its temporary folder."""
     temporary, data = tmp_path / "temporary", tmp_path / "data"
     temporary.mkdir(exist_ok=True)
-    process = subprocess.run(
-        [sys.executable, "-W", "error", program, "test", *arguments],
-        cwd=TESTPROJECT,
-        env={**os.environ, "TMPDIR": str(temporary), "TESTPROJECT_DATA": str(data), **environment},
-        capture_output=True,
-        text=True,
-        timeout=100,
-        check=False,
+    site = Site(
+        TESTPROJECT, "project.settings", environment={"TMPDIR": str(temporary), "TESTPROJECT_DATA": str(data)}
     )
-    assert process.returncode == 0, process.stderr
+    site.run("-W", "error", program, "test", *arguments, **environment)
     return temporary
 
 
@@ -286,15 +280,7 @@ class Live(ChannelsLiveServerTestCase):
 
 @pytest.mark.parametrize("start", ["fork", "spawn"])
 def test_the_live_server_of_channels_uses_the_test_database(tmp_path: Path, start: str) -> None:
-    (tmp_path / "settings.py").write_text(LIVE_SETTINGS)
-    (tmp_path / "live.py").write_text(LIVE_TEST)
-    (tmp_path / "manage.py").write_text(
-        "import django.core.management as m\nif __name__ == '__main__':\n    m.execute_from_command_line()\n"
-    )
-    environment = {**os.environ, "DJANGO_SETTINGS_MODULE": "settings", "START": start}
-    command = [sys.executable, "manage.py", "test", "live"]
-    done = subprocess.run(
-        command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=100, check=False
-    )
-    assert done.returncode == 0 and "Ran 1 test" in done.stderr, done.stderr
+    manage = "import django.core.management as m\nif __name__ == '__main__':\n    m.execute_from_command_line()\n"
+    site = Site(tmp_path, files={"settings.py": LIVE_SETTINGS, "live.py": LIVE_TEST, "manage.py": manage})
+    assert "Ran 1 test" in site.manage("test", "live", START=start).stderr
     assert list(tmp_path.glob("*.sqlite3*")) == []

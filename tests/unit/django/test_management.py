@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import json
-import os
-import subprocess
-import sys
+import re
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+
+from tests.support.sites import Site
 
 pytestmark = pytest.mark.slow
 
@@ -72,28 +72,12 @@ Manage = Callable[..., str]
 def manage(tmp_path_factory: pytest.TempPathFactory) -> Manage:
     """Runs a command of a migrated project in a process of its own, and gives what it printed."""
     folder = tmp_path_factory.mktemp("project")
-    for name, text in FILES.items():
-        path = folder / name
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text("\n".join(line.removeprefix("        ") for line in text.splitlines()))
+    files = {name: re.sub("(?m)^ {8}", "", text) for name, text in FILES.items()}
+    project = Site(folder, "config", files=files, path=[folder, ROOT], environment={"DJANGO_COLORS": "nocolor"})
 
     def run(*arguments: str, status: int = 0) -> str:
-        done = subprocess.run(
-            [sys.executable, "-W", "error", "-m", "django", *arguments],
-            cwd=folder,
-            env={
-                **os.environ,
-                "PYTHONPATH": os.pathsep.join(map(str, (folder, ROOT))),
-                "DJANGO_SETTINGS_MODULE": "config",
-                "DJANGO_COLORS": "nocolor",
-            },
-            capture_output=True,
-            text=True,
-            timeout=60,
-            check=False,
-        )
-        assert done.returncode == status, done.stdout + done.stderr
-        return done.stdout + done.stderr
+        done = project.run("-W", "error", "-m", "django", *arguments, status=status)
+        return done.with_stderr
 
     run("migrate")
     return run

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-import os
+import re
 import shutil
 import sqlite3
-import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -16,6 +14,7 @@ from django.db.utils import ConnectionHandler
 
 from django_raftsqlite.configuration import configure
 from tests.support.pages import setups
+from tests.support.sites import Site
 
 pytestmark = pytest.mark.slow
 
@@ -116,30 +115,12 @@ Manage = Callable[..., str]
 def site(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Manage]:
     """The folder of a site, and what runs its commands on one of the two backends."""
     tmp_path = tmp_path_factory.mktemp("site")
-    for name, text in FILES.items():
-        path = tmp_path / name
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text("\n".join(line.removeprefix("        ") for line in text.splitlines()))
+    files = {name: re.sub("(?m)^ {8}", "", text) for name, text in FILES.items()}
+    project = Site(tmp_path, "config", files=files, path=[tmp_path, ROOT], environment={"DJANGO_COLORS": "nocolor"})
 
     def run(engine: str, *arguments: str, name: str = "new.sqlite3") -> str:
-        done = subprocess.run(
-            [sys.executable, "-W", "error", "-m", "django", *arguments],
-            cwd=tmp_path,
-            env={
-                **os.environ,
-                "PYTHONPATH": os.pathsep.join(map(str, (tmp_path, ROOT))),
-                "DJANGO_SETTINGS_MODULE": "config",
-                "DJANGO_COLORS": "nocolor",
-                "SITE_ENGINE": engine,
-                "SITE_NAME": name,
-            },
-            capture_output=True,
-            text=True,
-            timeout=60,
-            check=False,
-        )
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout + done.stderr
+        done = project.run("-W", "error", "-m", "django", *arguments, SITE_ENGINE=engine, SITE_NAME=name)
+        return done.with_stderr
 
     old = "django.db.backends.sqlite3"
     (tmp_path / "books" / "migrations" / "0002_search.py").rename(tmp_path / "search.txt")

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import re
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
+
+from tests.support.sites import Site
 
 pytestmark = pytest.mark.slow
 
@@ -48,26 +47,11 @@ def test_an_app_in_a_group_of_its_own_by_the_router_of_the_page(tmp_path: Path) 
     """Its tables are there and nowhere else, and its transactions wait for nobody of the other group."""
     *_, settings, router = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
     assert router.count('app_label == "events"') == 4
-    (tmp_path / "site1").mkdir()
-    (tmp_path / "site1" / "routers.py").write_text(router.replace('label == "events"', 'label == "ledger"'))
-    (tmp_path / "two_groups.py").write_text(f"from project.settings import *\n{settings}")
-    environment = {
-        **os.environ,
-        "PYTHONPATH": f"{tmp_path}:{ROOT / 'testproject'}:{ROOT}",
-        "DJANGO_SETTINGS_MODULE": "two_groups",
-        "TESTPROJECT_DATA": str(tmp_path / "data"),
-    }
-    done = subprocess.run(
-        [sys.executable, "-W", "error", "-m", "django", "shell", "--verbosity", "0", "--command", SITE],
-        cwd=tmp_path,
-        env=environment,
-        capture_output=True,
-        text=True,
-        timeout=120,
-        check=False,
-    )
-    assert done.returncode == 0, done.stderr
-    assert done.stdout.splitlines() == [
+    site = Site(tmp_path, "project.settings", path=[tmp_path, ROOT / "testproject", ROOT])
+    site.write({"site1/routers.py": router.replace('label == "events"', 'label == "ledger"')})
+    site.use("two_groups", settings)
+    words = "-W", "error", "-m", "django", "shell", "--verbosity", "0", "--command", SITE
+    assert site.run(*words, TESTPROJECT_DATA=str(tmp_path / "data")).splitlines() == [
         "default False True",
         "events True False",
         "written meanwhile: ['meanwhile']",
