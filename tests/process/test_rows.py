@@ -90,6 +90,13 @@ def test_after_a_flush_a_row_is_not_given_to_another_row_with_its_parents_id(sit
     assert "same ids: store.Customer 1" in site.raft(f"rows store.Order 1 --to {then}", status=1)
 
 
+def test_a_parent_whose_id_may_have_been_used_again_is_named(site):
+    flush, order = "call_command('flush', interactive=False)", "Order.objects.create(customer_id=1).pk"
+    then = site(flush, "Customer.objects.create(name='Bert').pk", order, "now()")
+    site(flush, "Customer.objects.create(name='Carl').pk", order, "Order.objects.all().delete()[0]")
+    assert "the same objects:\n  store.Customer 1" in site.raft(f"rows store.Order 1 --to {then} --dry-run")
+
+
 MIGRATIONS = {
     "0001_initial": """
         m.CreateModel("Tag", [("id", AutoField(primary_key=True))]),

@@ -78,11 +78,11 @@ def run(context: Context) -> None:
                 _refuse(cluster, "these migrations lie in between, and may have changed the rows", obstacles)
                 lost = LostRows(past, _named(past, model, keys, time, cluster.alias))
                 _refuse(cluster, "these columns are gone", past.dropped)
+                targets = {other for row in (*lost.missing, *lost.changed) for _, other in past.referred(row)}
+                others = _listed(row for row in targets if row.live not in (None, row.values))
                 if _may_repeat_ids(states, state, folder / "past.sqlite3"):
-                    targets = {other for row in (*lost.missing, *lost.changed) for _, other in past.referred(row)}
-                    others = _listed(row for row in targets if row.live not in (None, row.values))
                     _refuse(cluster, "after a load, flush or rebuild, other rows may have the same ids", others)
-        _show(cluster, lost)
+        _show(cluster, lost, others)
         if cluster.options["dry_run"]:
             cluster.inform("Nothing was changed, because of --dry-run.")
         else:
@@ -139,7 +139,7 @@ def _listed(rows: Iterable[Row], fields: Iterable[tuple[Row, Any]] = ()) -> list
     return [f"{name} {', '.join(each)}" for name, each in keys.items()]
 
 
-def _show(cluster: Context, lost: LostRows) -> None:
+def _show(cluster: Context, lost: LostRows, others: list[str]) -> None:
     if lost.changed and not cluster.options["overwrite"]:
         raise CommandError(
             f"nothing was changed: {', '.join(map(str, lost.changed))} still exists, with other values. Add "
@@ -158,6 +158,7 @@ def _show(cluster: Context, lost: LostRows) -> None:
         ),
         (warn, "References that cannot come back, because their rows stay deleted", _listed((), lost.cleared)),
         (warn, "References to leave, because they point elsewhere now", _listed((), lost.replaced)),
+        (warn, "They refer to rows that have changed since. Check that those are still the same objects", others),
     ):
         if lines:
             say("\n  ".join([f"{title}:", *lines]))
