@@ -9,12 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
-import apsw
-
 from ..gateway import ENTRY_TIME, Result
 from ..gateway.connections import OpenTransaction
 from .owed import Key
-from .statements import ENTRIES, Asked
+from .statements import ENTRIES, Asked, matches
 
 
 class Joined:
@@ -32,9 +30,8 @@ class Joined:
 
     def has(self, space: str, key: str | None) -> bool:
         """Return whether the transaction has written this entry."""
-        return (space, key) in self.keys or (
-            key is not None and any(where == space and apsw.strglob(glob, key) == 0 for where, glob in self.globs)
-        )
+        globs = (glob for where, glob in self.globs if where == space)
+        return (space, key) in self.keys or (key is not None and matches(key, globs))
 
     def look(self, sql: str, values: tuple[Any, ...]) -> list[Any]:
         """Return the rows of a SELECT, or none if there is no table."""

@@ -12,7 +12,6 @@ from functools import partial
 from math import inf
 from typing import NamedTuple
 
-import apsw
 from django.db import connections
 
 from ..common.interruptions import Condition, Event, is_done
@@ -26,7 +25,20 @@ from .maintenance import Maintenance
 from .ordering import Marks
 from .outage import Outage
 from .owed import Key, OwedFile, adopt_orphans
-from .statements import CLEAR_PASSING, ENTRIES, GET, KEYS, MARKS, RELEASE, Asked, Stored, deletes, looks
+from .statements import (
+    CLEAR_PASSING,
+    ENTRIES,
+    GET,
+    KEYS,
+    MARKS,
+    RELEASE,
+    Asked,
+    Stored,
+    deletes,
+    looks,
+    matches,
+    stores,
+)
 from .store import Store
 
 logger = logging.getLogger("django_raftsqlite.cache")
@@ -52,12 +64,13 @@ class Change(NamedTuple):
     """This process's latest write to a key.
 
     ``stored`` is None for a deletion, and ``ends`` comes from :meth:`ProcessCache.end`. ``awaited`` means that the
-    author is still waiting, so other writes may come first.
+    author is still waiting, so other writes may come first. A change of a whole space concerns the keys of ``globs``.
     """
 
     stored: Stored | None
     ends: float = inf
     awaited: bool = False
+    globs: frozenset[str] = frozenset("*")
 
 
 GONE = Change(None)
@@ -165,7 +178,7 @@ class ProcessCache:
         """Yield each key that matches a SQLite GLOB and may have an entry."""
         joined = self._joined_transaction()
         written = [key for where, key in (joined.keys if joined else ()) if where == space and key]
-        pending = {key for key in (*self.pending(space), *written) if apsw.strglob(glob, key) == 0}
+        pending = {*self.pending(space, [glob]), *(key for key in written if matches(key, [glob]))}
         yield from pending
         after = ""
         while rows := self.store.look(KEYS, (space, after, glob, KEYS_AT_ONCE)):
@@ -173,11 +186,11 @@ class ProcessCache:
             (after,) = rows[-1]
         self.marks.seen = object()
 
-    def pending(self, space: str) -> list[str]:
-        """Return the keys of a space whose writes are on their way."""
+    def pending(self, space: str, globs: Collection[str]) -> list[str]:
+        """Return the keys that match one of these patterns, and whose values are on their way."""
         with self._lock:
-            changes = self._changes.items()
-            return [key for (where, key), change in changes if where == space and key and change.stored is not None]
+            keys = [key for key, change in self._changes.items() if change.stored is not None]
+        return [key for where, key in keys if where == space and key and matches(key, globs)]
 
     def end(self, milliseconds: int | None) -> float:
         """Return the expiry time of a :class:`Change` with this timeout."""
@@ -188,7 +201,7 @@ class ProcessCache:
 
         If so, a write must not depend on the cluster's value.
         """
-        return (space, key) in self._changes or (space, None) in self._changes
+        return self._changed(space, key) is not None
 
     def count(self, number: int, *, found: bool) -> None:
         """Count reads, for the metrics."""
@@ -216,7 +229,8 @@ class ProcessCache:
             yield
 
     def _changed(self, space: str, key: str) -> Change | None:
-        return self._changes.get((space, key)) or self._changes.get((space, None))
+        whole = self._changes.get((space, None))
+        return self._changes.get((space, key)) or (whole if whole and matches(key, whole.globs) else None)
 
     def _joined_transaction(self) -> Joined | None:
         """Return the caller's transaction, if it has cache writes."""
@@ -279,14 +293,14 @@ class ProcessCache:
         if again:
             self.after_rollback(joined, again)
 
-    def after_rollback(self, joined: Joined, deletions: Mapping[Key, Asked]) -> None:
-        """Queue deletions if the transaction, or its innermost savepoint, is rolled back."""
+    def after_rollback(self, joined: Joined, deletions: Mapping[Key, Asked], glob: str = "*") -> None:
+        """Queue deletions if the transaction or its innermost savepoint is rolled back. ``glob`` limits a space's."""
 
         def repeat() -> None:
             joined.keys.difference_update(deletions)
             if any(key is None for _, key in deletions):
                 joined.globs.clear()
-            changes = {key: Change(None) for key in deletions}
+            changes = {key: Change(None, globs=frozenset([glob])) for key in deletions}
             if self._enqueue(changes, list(deletions.values())) is None:
                 self.owe(changes, "too many writes are waiting")
 
@@ -317,9 +331,12 @@ class ProcessCache:
         """Wait until this node has applied a write, and return the results. Never raises; None if it was dropped."""
         changes, statements, answers = sent
         if not self._await(answers):
-            # The write may still arrive and overwrite newer values, so its keys are deleted after it.
-            if not answers.cancel():
+            # A late value may overwrite a newer one, so its key is deleted after it. Any other write is made up for
+            # only if it fails, because its key may be a mutex with a new holder by then.
+            if not answers.cancel() and stores(statements):
                 self._drop(changes, "its cluster does not respond")
+            with self._lock:
+                self._owed_file.add(self._current(changes))
             return None
         error = _error_of(answers)
         if error is None:
@@ -374,11 +391,20 @@ class ProcessCache:
                 answers = self._latest = self.store.batches.send(statements, patient=False)
             except Error:
                 return None
-            self._changes.update(changes)
-            for key in changes:
+            changes = dict(changes)
+            for key, change in changes.items():
+                if "*" not in change.globs and (earlier := self._changes.get(key)):  # a pattern replaces no other
+                    changes[key] = change._replace(globs=change.globs | earlier.globs)
+                    if key in self._owed:
+                        continue
+                self._changes[key] = changes[key]
                 self._owed.pop(key, None)
             answers.add_done_callback(partial(self._settled, changes))
         return Sent(changes, statements, answers)
+
+    def _current(self, changes: Mapping[Key, Change]) -> list[Key]:
+        """Return the keys whose changes no later write has replaced. The caller holds ``_lock``."""
+        return [key for key, change in changes.items() if self._changes.get(key) is change]
 
     def _settle(self, key: Key) -> None:
         """Wait until the cluster has this process's earlier write to a key. Raises Unavailable."""
@@ -422,7 +448,7 @@ class ProcessCache:
     def _applied(self, changes: Mapping[Key, Change]) -> None:
         self._outage.end()
         with self._lock:
-            done = [key for key, change in changes.items() if self._changes.get(key) is change]
+            done = self._current(changes)
             for key in done:
                 del self._changes[key]
             self._owed_file.discard(done)
@@ -435,7 +461,7 @@ class ProcessCache:
     def _drop(self, changes: Mapping[Key, Change], why: object) -> None:
         """Hide the keys of a dropped write, because the cluster's values are stale."""
         with self._lock:
-            dropped = [key for key, change in changes.items() if self._changes.get(key) is change]
+            dropped = {*self._current(changes), *(key for key in changes if key[1] is None)}
             for key in dropped:
                 self._changes[key] = self._owed[key] = GONE
             if len(self._owed) > MOST_OWED:

@@ -77,7 +77,7 @@ class StandardCache(BaseCache):
         limited = "MAX_ENTRIES" in options or "max_entries" in params
         self._limits = Limits(self._max_entries if limited else inf, size, self._cull_frequency)
         self._alias = alias_of(location)
-        self._space = self.key_prefix
+        self._space = str(self.key_prefix)
         self._sessions, self._own_sessions = session_keys(settings.SESSION_ENGINE)
         self._values = Values(self._space, [settings.SECRET_KEY, *settings.SECRET_KEY_FALLBACKS])
         self._misses: dict[str, Miss] = {}
@@ -282,8 +282,8 @@ class StandardCache(BaseCache):
         local, everything = process_cache(self._alias), (self._space, None)
         joined = local.join([everything])
         if joined is None:
-            return self._delete_unknown([asked])
-        local.after_rollback(joined, {everything: (DELETE_PASSING_LIKE, (self._space, glob))})
+            return self._delete_unknown({glob: asked})
+        local.after_rollback(joined, {everything: (DELETE_PASSING_LIKE, (self._space, glob))}, glob)
         joined.globs.add((self._space, glob))
         with self._errors():
             done = local.execute_in(joined, [asked], ())
@@ -296,17 +296,19 @@ class StandardCache(BaseCache):
                 local.keep_deleted(joined, keys, value)
 
     def _delete_evictable(self, globs: list[str]) -> None:
-        self._delete_unknown([(DELETE_PASSING_LIKE, (self._space, glob)) for glob in globs])
+        self._delete_unknown({glob: (DELETE_PASSING_LIKE, (self._space, glob)) for glob in globs})
 
-    def _delete_unknown(self, statements: list[Asked]) -> int:
-        """Delete keys whose names are not known here. Until the cluster has done it, the whole cache is hidden."""
-        local, holders = process_cache(self._alias), self._lease_holders()
+    def _delete_unknown(self, by_glob: Mapping[str, Asked]) -> int:
+        """Delete keys whose names are not known here. If that is dropped, the whole cache is hidden."""
+        local, holders, statements = process_cache(self._alias), self._lease_holders(), list(by_glob.values())
         done: Written
         if self._wait is not None and not self._holds_own(holders):
             done = self._execute(statements, [(self._space, None)]) or False
         else:
-            hidden: list[Key] = [(self._space, name) for name in (None, *local.pending(self._space))]
-            done = self._write({key: Change(None) for key in hidden} if holders else {}, statements)
+            keys = local.pending(self._space, by_glob)
+            hidden: dict[Key, Change] = {(self._space, key): Change(None) for key in keys}
+            hidden[self._space, None] = Change(None, globs=frozenset(by_glob))
+            done = self._write(hidden if holders else {}, statements)
             if done is False:
                 local.owe(hidden, None)
         return done[-1].rowcount if isinstance(done, list) else 0

@@ -6,9 +6,11 @@ All writes are direct (:mod:`~..sqlite.sql.direct_writes`), and need no write le
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import cache
 from typing import Any
+
+import apsw
 
 from ..gateway import ENTRY_TIME, OwnTable
 
@@ -114,6 +116,16 @@ REPLACE_MARK = (
 )
 
 _COUNTS = (1, 10, 100)
+
+
+def stores(statements: Iterable[Asked]) -> bool:
+    """Return whether any of these statements stores a value."""
+    return any(sql in {SET, ADD, UPDATE} for sql, _ in statements)
+
+
+def matches(key: str, globs: Iterable[str]) -> bool:
+    """Return whether a key matches one of SQLite's GLOB patterns, for which a text ends at NUL."""
+    return any(apsw.strglob(glob.partition("\0")[0], key.partition("\0")[0]) == 0 for glob in globs)
 
 
 def deletes(space: str, keys: Sequence[str]) -> list[Asked]:

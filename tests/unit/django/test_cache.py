@@ -23,13 +23,14 @@ import time_machine
 from django.core.cache import CacheKeyWarning
 from django.core.cache.backends.locmem import LocMemCache
 from django.core.exceptions import ImproperlyConfigured
-from django.db import NotSupportedError, OperationalError, connections
+from django.db import NotSupportedError, OperationalError, connections, transaction
 from django.test import SimpleTestCase, override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
+from ledger.models import Event
 
 from django_raftsqlite.cache import GroupCache, backend, outage, process, registry
 from django_raftsqlite.cache.options import MAX_VALUE_BYTES, SESSIONS
-from django_raftsqlite.cache.statements import TABLE
+from django_raftsqlite.cache.statements import SET, TABLE
 from django_raftsqlite.configuration import TEST, configure
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, Unavailable
 from django_raftsqlite.gateway import batches
@@ -416,6 +417,96 @@ def test_a_pattern_that_cannot_be_deleted_empties_the_cache_later(
     assert cache.get("page:1") is None
     hold.set()
     eventually(lambda: rows(node, cache) == [], "the cache is emptied")
+
+
+@contextmanager
+def writing() -> Iterator[None]:
+    """Run the block in a transaction of the site that has written."""
+    with transaction.atomic():
+        Event.objects.create(text="sold")
+        yield
+
+
+@pytest.mark.usefixtures("database")
+def test_a_pattern_that_is_on_its_way_hides_only_its_own_keys(cache: GroupCache, hold: threading.Event) -> None:
+    hold.set()
+    cache.set_many({"code": 1, "menu:1": 1, "page:1": 1}, 5)
+    hold.clear()
+    with writing():
+        cache.set_many({"new": 2, "menu:2": 2})
+        cache.delete_pattern("menu:*")
+        cache.delete_pattern("page:*")
+        assert cache.get_many(["code", "new", "menu:1", "menu:2", "page:1"]) == {"code": 1, "new": 2}
+        with pytest.warns(CacheKeyWarning):
+            assert cache.get("a\0") is None
+        assert cache.touch("code", 500)
+        hold.set()
+    assert sorted(cache.keys("*")) == ["code", "new"]
+    assert (cache.ttl("code") or 0) > 5
+
+
+@pytest.mark.usefixtures("database")
+@pytest.mark.parametrize("has_failed", [True, False], ids=["before", "meanwhile"])
+@pytest.mark.parametrize("first", ["pattern", "set"])
+def test_another_pattern_does_not_make_up_for_a_dropped_write(
+    cache: GroupCache, node: ProcessNode, monkeypatch: pytest.MonkeyPatch, first: str, has_failed: bool
+) -> None:
+    cache.set("price:1", "old")
+    local, ordered = registry.process_cache("cache"), node.ordered()
+    submit, sent, go = ordered.submit_groups, threading.Event(), threading.Event()
+
+    def refused(*_args: Any, **_options: Any) -> None:
+        monkeypatch.setattr(ordered, "submit_groups", submit)
+        sent.set()
+        assert go.wait(30)
+        raise Unavailable("no leader", "no leader")
+
+    monkeypatch.setattr(ordered, "submit_groups", refused)
+    with mock.patch.object(local, "_delete_dropped"), writing():
+        cache.delete_pattern("price:*") if first == "pattern" else cache.set("price:1", "new")
+        assert sent.wait(30)
+        if has_failed:
+            go.set()
+            rows(node, cache)
+        cache.delete_pattern("menu:*")
+        go.set()
+        rows(node, cache)
+        assert cache.get("price:1") is None
+        transaction.set_rollback(True)  # or the deletions are repeated
+    local._wake.set()
+    eventually(lambda: rows(node, cache) == [], "the old value is deleted")
+
+
+@pytest.mark.parametrize("verb", ["delete", "touch"])
+def test_a_late_write_that_stores_nothing_leaves_a_mutex_to_its_holder(
+    cache: GroupCache, node: ProcessNode, hold: threading.Event, monkeypatch: pytest.MonkeyPatch, verb: str
+) -> None:
+    hold.set()
+    assert cache.add("job", 1)
+    hold.clear()
+    local = registry.process_cache("cache")
+
+    def give_up(answers: Any) -> bool:
+        eventually(answers.running, "the write is sent")
+        return False
+
+    with mock.patch.object(local, "_await", give_up), mock.patch.object(local, "_delete_dropped"):
+        getattr(cache, verb)("job")
+        assert list(node.config.folder.glob("*.owed")), "the process may be killed before the write arrives"
+        hold.set()
+        if not rows(node, cache):  # another machine takes the mutex
+            write(node, SET, cache.key_prefix, cache.make_key("job"), None, 0, 0, 2)
+    local._delete_dropped()
+    assert rows(node, cache, "value") == [2 if verb == "delete" else 1]
+    assert not list(node.config.folder.glob("*.owed"))
+
+
+@pytest.mark.usefixtures("node")
+@pytest.mark.parametrize("prefix", [None, 7])
+def test_a_key_prefix_need_not_be_a_string(prefix: Any) -> None:
+    cache = GroupCache("cache", {"KEY_PREFIX": prefix})
+    cache.set("a", "b")
+    assert cache.get("a") == "b"
 
 
 def test_what_a_killed_process_owed_is_deleted_by_another(cache: GroupCache, node: ProcessNode) -> None:
