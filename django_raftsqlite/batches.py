@@ -24,8 +24,8 @@ from .configuration import configure
 from .consistency import AliasUsage, user_session
 from .gateway import Fence, Gateway, Result, batches, gateway
 from .gateway.batches import OUTAGES, TOLD_EVERY, count_dropped
-from .gateway.connections import fences_of, has_node, in_own_transaction, runs_first
-from .retrying import note_commit
+from .gateway.connections import has_node, in_own_transaction, runs_first
+from .retrying import check_statement, note_commit
 
 __all__ = [
     "OUTAGES",
@@ -75,7 +75,7 @@ def execute(
     ``atomic``, it then runs one statement at a time. After a timeout or an outage, the rest fail with Unavailable.
     The results hold values as SQLite stores them.
     """
-    connection = connections[using]
+    connection: Any = connections[using]
     asked = _asked(connection, statements)
     _refuse_within_a_transaction(connection, "execute")
     if connection.in_atomic_block:
@@ -87,7 +87,7 @@ def execute(
             try:
                 sender = _gateway(connection).batches
                 converted = [driver_style(*each) for each in asked]
-                answers = sender.execute(converted, atomic=atomic, timeout=timeout, fences=fences_of(connection))
+                answers = sender.execute(converted, atomic=atomic, timeout=timeout, fences=connection.fences)
             except BaseException as error:
                 if isinstance(error, driver.CommitOutcomeUnknown) or not isinstance(error, driver.Error):
                     usage.committed()
@@ -122,7 +122,7 @@ def send(
 
 @async_unsafe
 def flush(*, using: str = DEFAULT_DB_ALIAS, timeout: float | None = None) -> bool:
-    """Wait until this process's queued writes have succeeded or failed. Return False after ``timeout`` seconds."""
+    """Wait until this process's earlier writes have succeeded or failed. Return False after ``timeout`` seconds."""
     connection = connections[using]
     _refuse_within_a_transaction(connection, "flush")
     return connection.in_atomic_block or _gateway(connection).batches.flush(timeout)
@@ -134,6 +134,9 @@ def _asked(connection: Any, statements: Sequence[Statement]) -> list[tuple[str, 
     asked = [(each, None) if isinstance(each, str) else (each[0], _copied(each[1])) for each in statements]
     with connection.wrap_database_errors:
         batches.check(asked)
+        if has_node(connection) and connection.connection is not None:
+            for each in asked:
+                check_statement(connection.connection, *each)
     return asked
 
 
@@ -180,7 +183,7 @@ class _Sent:
 
     def send(self, statements: Sequence[Statement]) -> None:
         connection = connections[self.using]
-        self.asked, self.fences = _asked(connection, statements), fences_of(connection)
+        self.asked, self.fences = _asked(connection, statements), getattr(connection, "fences", ())
         if in_own_transaction(connection):
             transaction.on_commit(self.deliver, using=self.using, robust=True)
         else:

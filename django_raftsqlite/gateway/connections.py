@@ -14,7 +14,7 @@ from django.db import connections
 
 from .. import dbapi
 from ..sqlite import forking
-from ..sqlite.entry import Fence, Result
+from ..sqlite.entry import Result
 from .locks import Held
 
 Hook = TypeVar("Hook", bound=Callable[..., None])
@@ -206,11 +206,6 @@ def knows_entry_time(connection: Any) -> bool:
     return connection.autocommit and not connection.in_atomic_block and driver.schema().definitions is not None
 
 
-def fences_of(connection: Any) -> tuple[Fence, ...]:
-    """Return the locks that must be held for the connection's writes to commit, as set by :func:`fenced`."""
-    return () if connection.connection is None else tuple(connection.connection.fences)
-
-
 def check_at_commit(connection: Any, held: Held) -> None:
     """Make a newly begun transaction raise LockLost at COMMIT if ``held`` is lost, even if nothing was written.
 
@@ -231,13 +226,15 @@ def check_at_commit(connection: Any, held: Held) -> None:
 
 @contextmanager
 def fenced(connection: Any, held: Held) -> Iterator[None]:
-    """Make the connection's writes within the ``with`` block commit only if the lock ``held`` is still held."""
-    driver = connected(connection)
-    before, driver.fences = driver.fences, (held.fence,)
+    """Make the connection's writes within the block, even after it reconnects, require the lock ``held``."""
+    before = connection.fences
     try:
+        connection.fences = connected(connection).fences = (held.fence,)
         yield
     finally:
-        driver.fences = before
+        connection.fences = before
+        if connection.connection is not None:
+            connection.connection.fences = before
 
 
 @contextmanager

@@ -13,7 +13,7 @@ import time
 import unittest
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from io import StringIO
 from pathlib import Path
 from types import SimpleNamespace
@@ -192,6 +192,17 @@ def test_what_a_block_queues_or_its_hooks_write_needs_the_lock_and_other_writes_
         batches.send([(sql, ["not under the lock"])])
     assert batches.flush()
     assert [type(failure) for failure in failures] == [LockLost]
+    assert texts() == ["not under the lock"]
+
+
+@pytest.mark.parametrize("write", [Event.save, later.insert])
+def test_a_hook_needs_the_lock_on_a_new_connection_too(write: Any) -> None:
+    with lock("a") as held, suppress(LockLost), held.atomic():
+        transaction.on_commit(lambda: take_away("a"))
+        transaction.on_commit(connections["default"].close)
+        transaction.on_commit(lambda: write(Event(text="hook")))
+    Event.objects.create(text="not under the lock")
+    assert later.flush()
     assert texts() == ["not under the lock"]
 
 

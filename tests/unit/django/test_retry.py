@@ -18,7 +18,7 @@ from django.utils.decorators import method_decorator
 from ledger.models import Account, Event
 from shop.models import Order, OrderLine, Product
 
-from django_raftsqlite import CommitOutcomeUnknown, LeaseTimeout, TransactionConflict, Unavailable, retry
+from django_raftsqlite import CommitOutcomeUnknown, LeaseTimeout, TransactionConflict, Unavailable, later, retry
 from django_raftsqlite import exceptions as driver
 from django_raftsqlite import retry as retry_in_package
 from django_raftsqlite.node.registry import ProcessNode
@@ -471,6 +471,19 @@ def test_a_child_that_holds_a_taken_id_is_refused() -> None:
     with pytest.raises(TransactionConflict, match="shop_order"):
         retried(place, line.save, lambda: Order.objects.create(customer="other"))
     assert not OrderLine.objects.exists()
+
+
+@pytest.mark.usefixtures("reused_ids")
+def test_a_queued_write_with_a_taken_id_is_refused() -> None:
+    event = Event(text="mine")
+
+    def update():
+        later.update(Event.objects.filter(pk=event.pk), text="changed")
+
+    with pytest.raises(TransactionConflict, match="another row has got that id"):
+        retried(event.save, update, lambda: Event.objects.create(text="other"))
+    assert later.flush()
+    assert texts() == ["other"]
 
 
 @pytest.mark.usefixtures("reused_ids")
