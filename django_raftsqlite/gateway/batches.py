@@ -204,18 +204,13 @@ class Sender:
         raise CommitOutcomeUnknown("no answer in time: the write may or may not have been committed")
 
     def flush(self, timeout: float | None = None) -> bool:
-        """Wait until all queued batches have finished. Return False if that takes more than ``timeout`` seconds."""
+        """Wait until the batches queued so far have finished. Return False after ``timeout`` seconds."""
         with self._changed:
+            earlier = {batch.answers for batch in (*self._at_work, *self._waiting)}
             return self._changed.wait_for(
-                lambda: not self._waiting and not self._at_work, self._timeout if timeout is None else timeout
+                lambda: not (left := self._at_work or self._waiting) or left[0].answers not in earlier,
+                self._timeout if timeout is None else timeout,
             )
-
-    def flush_earlier(self, timeout: float) -> bool:
-        """Wait as :meth:`flush` does, but only for the batches that were queued before this call."""
-        with self._changed:
-            earlier = [batch.answers for batch in (*self._at_work, *self._waiting)]
-        deadline = monotonic() + timeout
-        return all(is_done(each, deadline - monotonic()) for each in earlier)
 
     def flush_fenced(self, fence: Fence) -> None:
         """Wait until the batches that require the lock ``fence`` have finished, or their deadlines have passed."""
@@ -276,8 +271,8 @@ class Sender:
         statements = size = 0
         with self._changed:
             self._at_work = []
-            self._changed.notify_all()
             while not taken:
+                self._changed.notify_all()
                 self._changed.wait_for(lambda: self._waiting or self.closed)
                 if not self._waiting:
                     return []

@@ -149,7 +149,7 @@ def _receive(config: NodeConfig, batches: list[Sequence[Asked]], wait: bool, *, 
                 raise HostLost("the process that hosts the node is about to end") from error
             raise
         answers.add_done_callback(partial(_report, node))
-    return wait and queue.flush_earlier(timeout)
+    return wait and queue.flush(timeout)
 
 
 def _report(node: ProcessNode, answers: Future[list[Answer]]) -> None:

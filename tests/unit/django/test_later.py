@@ -65,6 +65,34 @@ def test_rows_may_be_chosen_by_those_of_other_tables() -> None:
     assert Order.objects.get().customer == "b"
 
 
+def test_what_a_queryset_selects_or_locks_does_not_matter() -> None:
+    Order.objects.create(customer="a")
+    empty = Order.objects.annotate(count=models.Count("lines")).filter(count=0)
+    later.update(empty.values("count"), customer="b")
+
+    async def view() -> None:
+        later.update(Order.objects.select_for_update().filter(lines__isnull=True, customer="b"), customer="c")
+
+    asyncio.run(view())
+    later.flush()
+    assert Order.objects.get().customer == "c"
+
+
+def test_flush_does_not_wait_for_what_is_queued_after_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    submit, busy = ProcessNode.submit_groups, True
+
+    def with_visitors(*arguments: Any, **options: Any) -> Any:
+        if busy:
+            later.update(Account.objects, balance=0)
+        return submit(*arguments, **options)
+
+    monkeypatch.setattr(ProcessNode, "submit_groups", with_visitors)
+    later.insert(Event(text="mine"))
+    flushed, busy = later.flush(), False
+    assert flushed
+    assert Event.objects.get().text == "mine"
+
+
 def test_what_one_statement_cannot_do_is_refused_at_once() -> None:
     with pytest.raises(TypeError, match="slices"):
         later.update(Account.objects.all()[:1], balance=0)
