@@ -24,9 +24,9 @@ from django.utils import timezone
 
 from ..common.clock import monotonic
 from ..consistency import reads
-from ..errors import LockLost, WriteAborted
+from ..errors import LockLost, TransactionConflict, WriteAborted
 from ..gateway import NodeConfig, begin_request, end_request, gateway, installed_release, is_outdated
-from ..gateway.connections import serializable
+from ..gateway.connections import in_own_transaction, serializable
 from ..gateway.keeper import Keeper
 from ..locks import Held
 from ..retrying import retry
@@ -274,16 +274,16 @@ class Worker:
         task, result = stored.task, stored.task_result
         task_started.send(sender=type(task.get_backend()), task_result=result)
         context: list[Any] = [TaskContext(task_result=result)] if task.takes_context else []
-        connection = connections[self.using]
         begin_request()
         try:
             return normalize_json(task.call(*context, *result.args, **result.kwargs))
         finally:
             end_request()
             close_caches()  # as after a request: this task's misses must not affect the next one
-            if not connection.get_autocommit():
-                connection.close()
-                connection.connect()
+            if left_open := [*filter(_is_in_transaction, connections.all(initialized_only=True))]:
+                for connection in left_open:
+                    connection.close()
+                    connection.connect()
                 raise TransactionManagementError("The task left a transaction open, which has been rolled back.")
 
     def _finish(self, stored: DBTaskResult[Any, Any], outcome: dict[str, Any], *, held: Held) -> None:
@@ -294,7 +294,7 @@ class Worker:
         try:
             kept = self._store(stored, ended, held)
         except Exception as error:  # unless it is an outage, the database refuses the value
-            outage = isinstance(error, OperationalError) and not isinstance(error, WriteAborted)
+            outage = isinstance(error, OperationalError) and not isinstance(error, WriteAborted | TransactionConflict)
             if outage or ended["status"] == "FAILED":
                 raise
             self._finish(stored, _failure(error), held=held)
@@ -325,12 +325,17 @@ class Worker:
         """
         row = self._tasks.filter(pk=stored.pk)
         unfinished = row.filter(_UNFINISHED) if ended["status"] == "SUCCESSFUL" else self._mine(stored)
+
+        @retry(using=self.using)
+        def store() -> bool:
+            with self._atomic(held):
+                # An earlier try may have been committed without an answer.
+                return bool(unfinished.update(**ended)) or row.filter(finished_at=ended["finished_at"]).exists()
+
         while True:
             try:
-                with self._atomic(held):
-                    # An earlier try may have been committed without an answer.
-                    return bool(unfinished.update(**ended)) or row.filter(finished_at=ended["finished_at"]).exists()
-            except (LockLost, WriteAborted):
+                return store()
+            except (LockLost, WriteAborted, TransactionConflict):
                 raise
             except OperationalError as error:
                 logger.warning("cannot store the result of task %s, retrying: %s", stored.pk, error)
@@ -345,14 +350,15 @@ def _needs_other_code(stored: DBTaskResult[Any, Any], error: BaseException) -> b
     except BaseException:  # importing a module can raise anything
         return True
     code = getattr(inspect.unwrap(task.func), "__code__", None)
-    if not isinstance(error, TypeError) or any(frame.f_code is code for frame, _ in walk_tb(error.__traceback__)):
-        return False
-    try:
-        context = [None] * task.takes_context
-        inspect.signature(task.func).bind(*context, *stored.args_kwargs["args"], **stored.args_kwargs["kwargs"])
-    except (TypeError, ValueError, KeyError):
-        return True
-    return False
+    began = any(frame.f_code is code for frame, _ in walk_tb(error.__traceback__))
+    # The signature cannot tell: a decorator may add arguments, or fail after the function has returned.
+    return isinstance(error, TypeError) and not began and str(error).startswith(f"{task.func.__qualname__}() ")
+
+
+def _is_in_transaction(connection: Any) -> bool:
+    """Return whether a connection is not in its usual autocommit mode. Django does not notice a raw BEGIN."""
+    is_open = in_own_transaction(connection) or getattr(connection.connection, "in_transaction", False)
+    return bool(is_open and connection.settings_dict["AUTOCOMMIT"])
 
 
 def _losses(task: DBTaskResult[Any, Any]) -> list[str]:

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
-from unittest.mock import MagicMock
+from functools import wraps
+from types import SimpleNamespace
+from unittest.mock import MagicMock, patch
 
 import pytest
+from django.db import connection, transaction
+from django.db.transaction import TransactionManagementError
 from ledger.models import Event
 from shop.models import Product
 
 from django_raftsqlite import reads
-from django_raftsqlite.errors import WriteAborted
-from django_raftsqlite.jobs.worker import Worker, _failure
+from django_raftsqlite.errors import TransactionConflict, WriteAborted
+from django_raftsqlite.jobs.worker import Worker, _failure, _needs_other_code
 from django_raftsqlite.node.process import ProcessNode
 
 
@@ -22,7 +26,7 @@ def finish(*answers):
     worker.stopped = lambda _seconds: pytest.fail("it waits in order to try again")
     update = MagicMock(side_effect=answers)
     worker._tasks.filter().filter().update = worker._mine().update = update
-    worker._atomic = nullcontext
+    worker._atomic, worker.using = nullcontext, "default"
     worker._finish(MagicMock(), {"status": "SUCCESSFUL", "return_value": "large"}, held=None)
     return [call.kwargs for call in update.call_args_list]
 
@@ -56,3 +60,49 @@ def test_the_traceback_of_any_error_can_be_stored(message):
     assert text.startswith("ValueError: ")
     assert len(text) < 300_000
     assert Event.objects.update(text=text) == 0
+
+
+def test_a_result_that_conflicts_each_time_is_stored_as_a_failure():
+    """As one that is too large to be replayed does on a busy site."""
+    *_, failure = finish(*[TransactionConflict("too large to replay")] * 5, 1)
+    assert failure["exception_class_path"].endswith("TransactionConflict")
+    assert finish(TransactionConflict("once"), 1)[-1]["status"] == "SUCCESSFUL"
+
+
+def with_client(function):
+    @wraps(function)
+    def wrapper(*args, **kwargs):
+        return function("client", *args, **kwargs) + 1
+
+    return wrapper
+
+
+@with_client
+def send(client, text):
+    return text
+
+
+@pytest.mark.parametrize(
+    ("args", "kwargs", "waits"), [(["ran"], {}, False), ([], {}, True), ([1, 2], {}, True), ([1], {"new": 1}, True)]
+)
+def test_only_a_task_that_never_began_waits_for_other_code(args, kwargs, waits):
+    stored = SimpleNamespace(
+        task=SimpleNamespace(func=send, takes_context=False), args_kwargs={"args": args, "kwargs": kwargs}
+    )
+    with pytest.raises(TypeError) as raised:
+        send(*args, **kwargs)
+    assert _needs_other_code(stored, raised.value) is waits
+
+
+@pytest.mark.usefixtures("database")
+@pytest.mark.parametrize(
+    "begin", [lambda: connection.cursor().execute("BEGIN"), transaction.atomic().__enter__], ids=["SQL", "atomic"]
+)
+def test_a_transaction_that_a_task_leaves_open_is_rolled_back(begin):
+    pytest.importorskip("django_tasks_db")
+    worker, stored = object.__new__(Worker), MagicMock()
+    stored.task.call = lambda *_: (begin(), Event.objects.create(text="half")) and None
+    with patch("django_tasks_db.compat.task_started"), pytest.raises(TransactionManagementError, match="left"):
+        worker._call(stored)
+    with transaction.atomic(durable=True):
+        assert not Event.objects.exists()
