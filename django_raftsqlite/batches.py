@@ -152,8 +152,6 @@ def _copied(parameters: Any) -> Any:
 
 
 def _gateway(connection: Any) -> Gateway:
-    if not has_node(connection):
-        raise ValueError(f"database {connection.alias!r} does not use this backend, so it cannot run batches")
     if not inspect.ismethod(connection.connect):
         connection.connect()  # says that this test must not use the database
     return gateway(connection.alias)

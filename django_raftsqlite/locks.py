@@ -119,7 +119,6 @@ class lock:
         self.lease = lease
         self.wait = wait
         self.using = DEFAULT_DB_ALIAS if using is None else using
-        self._mutex = threading.Lock()
         self._held: locks.Held | None = None
         self._connection: Any = None  # whose transaction encloses the ``async with`` block
 
@@ -204,22 +203,19 @@ class lock:
         return kept, None if kept else self._check_transaction(), connection if connection.in_atomic_block else None
 
     def _take(self, claim: bytes | None, given_up: Event | None = None) -> locks.Held:
-        with self._mutex:
-            if self._held is not None:
-                raise RuntimeError(f"{self!r} is already in use: call lock(...) again for each block.")
+        if self._held is not None:
+            raise RuntimeError(f"{self!r} is already in use: call lock(...) again for each block.")
         node = gateway(self.using)
         with connections[self.using].wrap_database_errors:
             return node.lock(self.name, lease=self.lease, wait=self.wait, claim=claim, given_up=given_up)
 
     def _hold(self, held: locks.Held) -> Held:
         expire_barriers()  # The previous holder may have written to other databases, too.
-        with self._mutex:
-            self._held = held
+        self._held = held
         return Held(held, self.using)
 
     def _release(self, connection: Any) -> None:
-        with self._mutex:
-            held, self._held = self._held, None
+        held, self._held = self._held, None
         if held is not None and (connection is None or not keep_until_end(connection, held)):
             held.release(claim=None if connection is None else lease_claim(connection))
 

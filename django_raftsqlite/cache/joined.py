@@ -6,13 +6,20 @@ transaction ends, so a write that went through the queue would wait for its own 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any
+
+import apsw
 
 from ..gateway import ENTRY_TIME, Result
 from ..gateway.connections import OpenTransaction
 from .owed import Key
-from .statements import ENTRIES, Asked, matches
+from .statements import ENTRIES, Asked
+
+
+def matches(key: str, globs: Iterable[str]) -> bool:
+    """Return whether a key matches one of SQLite's GLOB patterns, for which a text ends at NUL."""
+    return any(apsw.strglob(glob.partition("\0")[0], key.partition("\0")[0]) == 0 for glob in globs)
 
 
 class Joined:

@@ -190,7 +190,8 @@ class Lock:
             raise
 
     def _give_back(self, mine: int) -> bool:
-        self._cache._keep_deleted([(self._cache._space, self.name)], mine)
+        with self._cache._errors():
+            process_cache(self._cache._alias).keep_deleted([(self._cache._space, self.name)], mine)
         return self._changes(self._release(mine))
 
     def _release(self, mine: int) -> Asked:

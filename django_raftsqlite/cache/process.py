@@ -18,27 +18,14 @@ from ..common.interruptions import Condition, Event, is_done
 from ..common.shortages import outlives_shortages, start_thread
 from ..exceptions import Error, Unavailable
 from ..gateway import Result, uptime
-from ..gateway.batches import Answer
+from ..gateway.batches import Answer, DropLog
 from ..gateway.connections import writing_transaction
-from .joined import Joined
+from .joined import Joined, matches
 from .maintenance import Maintenance
 from .ordering import Marks
 from .outage import Outage
 from .owed import Key, OwedFile, adopt_orphans
-from .statements import (
-    CLEAR_PASSING,
-    ENTRIES,
-    GET,
-    KEYS,
-    MARKS,
-    RELEASE,
-    Asked,
-    Stored,
-    deletes,
-    looks,
-    matches,
-    stores,
-)
+from .statements import CLEAR_PASSING, ENTRIES, GET, KEYS, MARKS, RELEASE, STORING, Asked, Stored, deletes, looks
 from .store import Store
 
 logger = logging.getLogger("django_raftsqlite.cache")
@@ -55,8 +42,6 @@ NOTED_AT_ONCE = 100
 """The number of hits or misses that are reported to the metrics together."""
 FOLLOW_INTERVAL_MS = 250
 """Milliseconds between two readings of the node's clock."""
-LOG_INTERVAL_MS = 10_000
-"""Milliseconds between two lines in the log about dropped writes."""
 KEYS_AT_ONCE = 1000
 
 
@@ -99,11 +84,12 @@ class ProcessCache:
         self.store = store
         self.now = store.time if store.wall_clock else self._log_time
         self.maintenance = Maintenance(store.look, self.now)
-        self._alias = alias
+        text = f"writes to the cache in database {alias!r} are dropped, and their keys will be deleted"
+        self._dropped = DropLog(logger, text)
         self._elapsed = store.time if store.wall_clock else uptime
         self._outage = Outage(store)
         self.marks = Marks(alias, store, self._outage, partial(self._enqueue, {}))
-        self._newest = self._follow_at = self._log_at = 0
+        self._newest = self._follow_at = 0
         self._ahead = -(2**62)
         self._ready = self._closed = False
         self._lock = threading.RLock()
@@ -280,12 +266,14 @@ class ProcessCache:
             joined.execute([*ENTRIES.statements, *MARKS.statements], ())
         return joined.execute([*self.marks.raised(), *statements], keys)
 
-    def keep_deleted(self, joined: Joined, keys: Iterable[Key], value: Stored | None = None) -> None:
-        """Delete these entries again if the transaction is rolled back; with ``value``, only those that have it.
+    def keep_deleted(self, keys: Collection[Key], value: Stored | None = None) -> None:
+        """Delete entries again if a joined transaction is rolled back; with ``value``, only those that have it.
 
         Otherwise a lock would have no holder, or a session would come back. An entry that the transaction has added
         needs nothing, and must get nothing: it may be a mutex with a new holder by then.
         """
+        if (joined := self.join(keys)) is None:
+            return
         again: dict[Key, Asked] = {}
         for space, key in keys:
             if key and any(end is None or end > self.now() for _, end, _ in self.store.look(GET, (space, key))):
@@ -333,7 +321,7 @@ class ProcessCache:
         if not self._await(answers):
             # A late value may overwrite a newer one, so its key is deleted after it. Any other write is made up for
             # only if it fails, because its key may be a mutex with a new holder by then.
-            if not answers.cancel() and stores(statements):
+            if not answers.cancel() and any(sql in STORING for sql, _ in statements):
                 self._drop(changes, "its cluster does not respond")
             with self._lock:
                 self._owed_file.add(self._current(changes))
@@ -378,8 +366,7 @@ class ProcessCache:
         changes = {key: Change(None) for key in keys}
         with self._lock:
             self._changes.update(changes)
-            self._drop(changes, None)
-        self._report(why)
+        self._drop(changes, why)
 
     def _await(self, answers: futures.Future[list[Answer]]) -> bool:
         return answers.done() or self._outage.wait(partial(is_done, answers), self.store.timeout)
@@ -477,17 +464,8 @@ class ProcessCache:
             if self._closed:
                 self._owed_file.close()
             self._settling.notify_all()
-        self._report(why)
-
-    def _report(self, why: object) -> None:
-        if why is None:
-            return
-        self.store.note("dropped")
-        if (moment := uptime()) >= self._log_at:
-            self._log_at = moment + LOG_INTERVAL_MS
-            logger.warning(
-                "writes to the cache in database %r are dropped, and their keys will be deleted: %s", self._alias, why
-            )
+        if why is not None:
+            self._dropped.add(self.store, why)
 
     def _adopt(self, keys: list[Key]) -> None:
         with self._lock:

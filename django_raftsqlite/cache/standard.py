@@ -265,7 +265,8 @@ class StandardCache(BaseCache):
             first += unreadable
         counted = deletes(self._space, names)
         changes: dict[Key, Change] = {(self._space, name): Change(None) for name in names}
-        self._keep_deleted(changes)
+        with self._errors():
+            process_cache(self._alias).keep_deleted(changes)
         done = self._write(changes, first + counted, session=session)
         if isinstance(done, list):
             return sum(bool(alive) for result in done[-len(counted) :] for (alive,) in result.rows)
@@ -288,12 +289,6 @@ class StandardCache(BaseCache):
         with self._errors():
             done = local.execute_in(joined, [asked], ())
         return 0 if done is None else done[-1].rowcount
-
-    def _keep_deleted(self, keys: Collection[Key], value: Stored | None = None) -> None:
-        local = process_cache(self._alias)
-        if (joined := local.join(keys)) is not None:
-            with self._errors():
-                local.keep_deleted(joined, keys, value)
 
     def _delete_evictable(self, globs: list[str]) -> None:
         self._delete_unknown({glob: (DELETE_PASSING_LIKE, (self._space, glob)) for glob in globs})
@@ -358,9 +353,8 @@ class StandardCache(BaseCache):
         if sent is None:
             return False
         if holders:
-            with suppress(exceptions.Error, Error):  # such a transaction cannot commit either
-                for work in after_commit(holders):
-                    work.wait_for(local, sent)
+            for work in self._after_commit(holders):
+                work.wait_for(local, sent)
         elif self._wait is None:
             return local.wait(sent) or False
         return True
@@ -446,10 +440,10 @@ class StandardCache(BaseCache):
     def _holds_own(self, holders: Sequence[Any]) -> bool:
         return any(each.alias == self._alias for each in holders)
 
-    def _after_commit(self, *, create: bool = True) -> list[AfterCommit]:
+    def _after_commit(self, transactions: Sequence[Any] = (), *, create: bool = True) -> list[AfterCommit]:
         if process_cache(self._alias).store.folder is not None:
             with suppress(exceptions.Error, Error):  # such a transaction cannot commit either
-                return after_commit(open_transactions(), create=create)
+                return after_commit(transactions or open_transactions(), create=create)
         return []
 
     def _milliseconds(self, timeout: Any) -> int | None:

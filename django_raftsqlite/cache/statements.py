@@ -6,11 +6,8 @@ All writes are direct (:mod:`~..sqlite.sql.direct_writes`), and need no write le
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from functools import cache
+from collections.abc import Sequence
 from typing import Any
-
-import apsw
 
 from ..gateway import ENTRY_TIME, OwnTable
 
@@ -81,6 +78,7 @@ UPDATE = (
     f" lasting = ?5, value = ?6 WHERE space = ?1 AND key = ?2 AND {_ALIVE} RETURNING 1"
 )
 """Takes the parameters of SET, and never creates an entry."""
+STORING = frozenset({SET, ADD, UPDATE})
 PERSIST = (
     "UPDATE raftsqlite_cache SET expires = NULL WHERE space = ? AND key = ? AND expires > raftsqlite_time()"
     " RETURNING 1"
@@ -118,16 +116,6 @@ REPLACE_MARK = (
 _COUNTS = (1, 10, 100)
 
 
-def stores(statements: Iterable[Asked]) -> bool:
-    """Return whether any of these statements stores a value."""
-    return any(sql in {SET, ADD, UPDATE} for sql, _ in statements)
-
-
-def matches(key: str, globs: Iterable[str]) -> bool:
-    """Return whether a key matches one of SQLite's GLOB patterns, for which a text ends at NUL."""
-    return any(apsw.strglob(glob.partition("\0")[0], key.partition("\0")[0]) == 0 for glob in globs)
-
-
 def deletes(space: str, keys: Sequence[str]) -> list[Asked]:
     """Return statements that delete these keys. Each of their rows says whether the entry was unexpired."""
     return _in_chunks(_DELETE, space, keys)
@@ -144,10 +132,5 @@ def _in_chunks(sql: str, space: str, keys: Sequence[str]) -> list[Asked]:
     for start in range(0, len(keys), _COUNTS[-1]):
         some = keys[start : start + _COUNTS[-1]]
         count = next(count for count in _COUNTS if count >= len(some))
-        asked.append((_with_marks(sql, count), (space, *some, *[some[-1]] * (count - len(some)))))
+        asked.append((sql.format(marks=", ".join("?" * count)), (space, *some, *[some[-1]] * (count - len(some)))))
     return asked
-
-
-@cache
-def _with_marks(sql: str, count: int) -> str:
-    return sql.format(marks=", ".join("?" * count))

@@ -220,11 +220,6 @@ class Sender:
         for batch in fenced:
             is_done(batch.answers, deadline - monotonic())
 
-    @property
-    def waiting(self) -> int:
-        """The number of batches that have not been sent yet."""
-        return len(self._waiting)
-
     def close(self) -> None:
         """Wait up to the timeout for queued batches, fail the unsent ones, and end the thread. Idempotent."""
         with self._changed:
@@ -504,26 +499,27 @@ class _Counting(Protocol):
 
 def count_dropped(node: _Counting, why: Exception) -> None:
     """Record in the metrics and the log that a background write was dropped because of the error ``why``."""
-    node.note("dropped")
-    _dropped.add(why)
+    _dropped.add(node, why)
 
 
-class _Dropped:
-    """A rate-limited logger of dropped writes. Any thread may use it; a race only makes the count inexact."""
+class DropLog:
+    """Counts dropped writes, and logs ``text`` now and then. Any thread may use it; a race only miscounts."""
 
-    def __init__(self) -> None:
+    def __init__(self, log: logging.Logger, text: str) -> None:
+        self._log, self._text = log, text
         self._count = 0
         self._told = -TOLD_EVERY
 
-    def add(self, why: Exception) -> None:
+    def add(self, node: _Counting, why: object) -> None:
+        node.note("dropped")
         self._count += 1
         now = monotonic()
         if now - self._told >= TOLD_EVERY:
             count, self._count, self._told = self._count, 0, now
-            logger.warning("writes that nobody waited for were dropped (%d): %s", count, why)
+            self._log.warning("%s (%d): %s", self._text, count, why)
 
 
-_dropped = _Dropped()
+_dropped = DropLog(logger, "writes that nobody waited for were dropped")
 
 _mutex = threading.Lock()
 _senders: dict[Node, Sender] = {}

@@ -392,7 +392,7 @@ def test_without_a_leader_only_the_first_write_waits_and_all_are_made_up_for_by_
     cache.set_many({"first": "old", "set": "old", "deleted": "old", "other": "old"})
     hold.clear()
     request.getfixturevalue("leaderless")
-    registry.process_cache("cache")._log_at = 0
+    registry.process_cache("cache")._dropped._told = -batches.TOLD_EVERY
     cache.set("first", "late")
     assert "writes to the cache in database 'cache' are dropped" in caplog.text
     with mock.patch.object(process.ProcessCache, "_await", side_effect=AssertionError("it waits again")):
