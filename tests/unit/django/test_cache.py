@@ -26,7 +26,6 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import NotSupportedError, OperationalError, connections, transaction
 from django.test import SimpleTestCase, override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
-from ledger.models import Event
 
 from django_raftsqlite.cache import GroupCache, backend, outage, process, registry
 from django_raftsqlite.cache.options import MAX_VALUE_BYTES, SESSIONS
@@ -419,15 +418,26 @@ def test_a_pattern_that_cannot_be_deleted_empties_the_cache_later(
     eventually(lambda: rows(node, cache) == [], "the cache is emptied")
 
 
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    node = use(tmp_path_factory.mktemp("shop"), "shop")
+    write(node, "CREATE TABLE sale(id INTEGER PRIMARY KEY)")
+    yield
+    connections["shop"].close()
+    close_node(node.config.name)
+    del connections.settings["shop"]
+    del connections["shop"]
+
+
 @contextmanager
 def writing() -> Iterator[None]:
     """Run the block in a transaction of the site that has written."""
-    with transaction.atomic():
-        Event.objects.create(text="sold")
+    with transaction.atomic(using="shop"), connections["shop"].cursor() as cursor:
+        cursor.execute("INSERT INTO sale VALUES (NULL)")
         yield
 
 
-@pytest.mark.usefixtures("database")
+@pytest.mark.usefixtures("site")
 def test_a_pattern_that_is_on_its_way_hides_only_its_own_keys(cache: GroupCache, hold: threading.Event) -> None:
     hold.set()
     cache.set_many({"code": 1, "menu:1": 1, "page:1": 1}, 5)
@@ -445,7 +455,7 @@ def test_a_pattern_that_is_on_its_way_hides_only_its_own_keys(cache: GroupCache,
     assert (cache.ttl("code") or 0) > 5
 
 
-@pytest.mark.usefixtures("database")
+@pytest.mark.usefixtures("site")
 @pytest.mark.parametrize("has_failed", [True, False], ids=["before", "meanwhile"])
 @pytest.mark.parametrize("first", ["pattern", "set"])
 def test_another_pattern_does_not_make_up_for_a_dropped_write(
@@ -472,7 +482,7 @@ def test_another_pattern_does_not_make_up_for_a_dropped_write(
         go.set()
         rows(node, cache)
         assert cache.get("price:1") is None
-        transaction.set_rollback(True)  # or the deletions are repeated
+        transaction.set_rollback(True, using="shop")  # or the deletions are repeated
     local._wake.set()
     eventually(lambda: rows(node, cache) == [], "the old value is deleted")
 

@@ -101,6 +101,7 @@ def test_only_a_task_that_never_began_waits_for_other_code(args, kwargs, waits):
 def test_a_transaction_that_a_task_leaves_open_is_rolled_back(begin):
     pytest.importorskip("django_tasks_db")
     worker, stored = object.__new__(Worker), MagicMock()
+    worker.using = "default"
     stored.task.call = lambda *_: str([begin(), Event.objects.create(text="half")])
     with patch("django_tasks_db.compat.task_started"), pytest.raises(TransactionManagementError, match="left"):
         worker._call(stored)
