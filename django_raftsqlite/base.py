@@ -92,7 +92,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
     behind: str | None = None
     """Why this node could not catch up before `migrate` read the applied migrations, or None if it could."""
 
-    fences: tuple[Any, ...] = ()  # the locks that this thread's writes require, as in Held.atomic()
+    _fences: tuple[Any, ...] = ()  # the locks that this thread's writes require, as in Held.atomic()
     _own_editor = DatabaseSchemaEditor
     _has_begun = False  # whether it was atomic() that last turned autocommit off
     _changes_at_begin = 0
@@ -172,7 +172,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
             committed=committed,
             slow_statement=configuration.slow_statement,
         )
-        connection.read_committed, connection.fences = configuration.read_committed, self.fences
+        connection.read_committed, connection.fences = configuration.read_committed, self._fences
         if self.compatibility == "postgresql":
             connection._imitate_psycopg()
         if configuration.transaction_mode not in {"IMMEDIATE", "EXCLUSIVE"}:

@@ -87,7 +87,7 @@ def execute(
             try:
                 sender = _gateway(connection).batches
                 converted = [driver_style(*each) for each in asked]
-                answers = sender.execute(converted, atomic=atomic, timeout=timeout, fences=connection.fences)
+                answers = sender.execute(converted, atomic=atomic, timeout=timeout, fences=connection._fences)
             except BaseException as error:
                 if isinstance(error, driver.CommitOutcomeUnknown) or not isinstance(error, driver.Error):
                     usage.committed()
@@ -181,7 +181,7 @@ class _Sent:
 
     def send(self, statements: Sequence[Statement]) -> None:
         connection = connections[self.using]
-        self.asked, self.fences = _asked(connection, statements), getattr(connection, "fences", ())
+        self.asked, self.fences = _asked(connection, statements), getattr(connection, "_fences", ())
         if in_own_transaction(connection):
             transaction.on_commit(self.deliver, using=self.using, robust=True)
         else:

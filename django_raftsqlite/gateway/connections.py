@@ -227,12 +227,12 @@ def check_at_commit(connection: Any, held: Held) -> None:
 @contextmanager
 def fenced(connection: Any, held: Held) -> Iterator[None]:
     """Make the connection's writes within the block, even after it reconnects, require the lock ``held``."""
-    before = connection.fences
+    before = connection._fences
     try:
-        connection.fences = connected(connection).fences = (held.fence,)
+        connection._fences = connected(connection).fences = (held.fence,)
         yield
     finally:
-        connection.fences = before
+        connection._fences = before
         if connection.connection is not None:
             connection.connection.fences = before
 
