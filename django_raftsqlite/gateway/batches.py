@@ -12,6 +12,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
+from itertools import islice
 from multiprocessing.util import Finalize
 from typing import Any, NamedTuple, Protocol, cast
 
@@ -78,24 +79,19 @@ class Limit(NamedTuple):
 
 
 class Batch(NamedTuple):
-    """A list of queued statements. If ``atomic``, all or none are committed; otherwise each commits separately.
+    """A list of queued statements. ``groups`` are the sizes of its parts, each of which succeeds or fails as a whole.
 
     ``deadline`` is the monotonic time by which the batch must be sent. Cancelling the future ``answers`` withdraws an
     unsent batch. ``fences`` are the locks that must still be held when the batch is applied.
     """
 
     statements: Sequence[Asked]
-    atomic: bool
+    groups: Sequence[int]
     deadline: float
     size: int
     answers: Future[list[Answer]]
     limit: Limit | None = None
     fences: tuple[Fence, ...] = ()
-
-    @property
-    def groups(self) -> list[int]:
-        """The sizes of the batch's statement groups, each of which succeeds or fails as a whole."""
-        return [len(self.statements)] if self.atomic else [1] * len(self.statements)
 
 
 def check(statements: Sequence[Asked]) -> None:
@@ -147,6 +143,7 @@ class Sender:
         timeout: float | None = None,
         patient: bool = True,
         paced: bool = False,
+        groups: Sequence[int] = (),
         limit: Limit | None = None,
         fences: tuple[Fence, ...] = (),
     ) -> Future[list[Answer]]:
@@ -162,7 +159,8 @@ class Sender:
         check(statements)
         seconds = self._timeout if timeout is None else timeout
         deadline = monotonic() + seconds
-        batch = Batch(tuple(statements), atomic, deadline, _size(statements), Future(), limit, fences)
+        groups = [len(statements)] if atomic else groups or [1] * len(statements)
+        batch = Batch(tuple(statements), groups, deadline, _size(statements), Future(), limit, fences)
         with self._changed:
             while paced and not self._has_room(batch) and (left := self._moved + STALLED_SECONDS - monotonic()) > 0:
                 self._changed.wait(left)
@@ -354,7 +352,7 @@ class Sender:
 
     def _run_alone(self, batch: Batch) -> None:
         """Run one batch on a new connection, so that no connection state carries over to later batches."""
-        run = _run_all if batch.atomic and len(batch.statements) > 1 else _run_each
+        run = _run_all if batch.groups[0] == len(batch.statements) > 1 else _run_each
         try:
             with closing(Connection(self._ordered, timeout=self._timeout, patient=False)) as connection:
                 connection.fences = batch.fences
@@ -378,16 +376,17 @@ def _too_late() -> Unavailable:
 
 def _run_each(connection: Connection, batch: Batch) -> list[Answer]:
     answers: list[Answer] = []
-    for asked in batch.statements:
+    left = iter(batch.statements)
+    for group in ([*islice(left, size)] for size in batch.groups):
         if answers and (isinstance(answers[-1], OUTAGES) or monotonic() >= batch.deadline):
             answers.append(_too_late())
             continue
         try:
             connection.timeout = max(batch.deadline - monotonic(), MIN_WAIT_SECONDS)
-            if batch.limit and asked[0] in batch.limit.texts:
-                answers += _run_all(connection, batch._replace(statements=[asked]))
+            if len(group) > 1 or (batch.limit and group[0][0] in batch.limit.texts):
+                answers += _run_all(connection, batch._replace(statements=group))
             else:
-                answers.append(run(connection, asked))
+                answers.append(run(connection, group[0]))
         except OUTAGES as error:
             if not answers:
                 raise

@@ -208,8 +208,9 @@ class RequestRunner:
         asked = [(part, unit.values) for unit in units for part in unit.parts]
         unbounded = frozenset(sql for sql, _ in asked if is_unbounded(sql))
         limit = Limit(unbounded, partial(_limited, seconds=time_limit(self._options.longest))) if unbounded else None
+        groups = [len(unit.parts) for unit in units]
         answers = self._node.batches.send(
-            asked, atomic=self._options.transaction, timeout=self._timeout, patient=False, limit=limit
+            asked, atomic=self._options.transaction, groups=groups, timeout=self._timeout, patient=False, limit=limit
         )
         if not self._options.wait:
             answers.add_done_callback(self._count_if_dropped)

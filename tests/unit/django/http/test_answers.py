@@ -188,6 +188,15 @@ def test_a_queued_write_is_answered_before_it_is_done_or_with_wait_afterwards(ci
     assert city.post("/db/execute?queue&wait").status == 200
 
 
+@pytest.mark.parametrize("way", ["", "?queue&wait"])
+@pytest.mark.parametrize("value", ["2", "(SELECT 2)", "2 + changes() * 0"])
+def test_a_string_of_statements_runs_completely_or_not_at_all(client: Client, way: str, value: str) -> None:
+    client.execute("CREATE TABLE t(x UNIQUE)")
+    insert = "INSERT INTO t VALUES({});".format
+    client.post(f"/db/execute{way}", insert(1), insert(value) + insert(1), insert(3) + insert(4))
+    assert client.rows("SELECT x FROM t") == [[1], [3], [4]]
+
+
 def test_timings_and_the_index_stand_behind_the_results(city: Client) -> None:
     answer = city.post("/db/execute?timings&raft_index", ULM).json
     assert list(answer) == ["results", "time", "raft_index"]
