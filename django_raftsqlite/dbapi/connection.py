@@ -85,6 +85,7 @@ class Connection:
         self.unusable: Exception | None = None  # Set late: a half-built object must close nothing.
         self.run = self._executor.run
         self.run_many = self._executor.run_many
+        self._counting = self._executor.counting
         self.batchable_statement = self.plain_statement = self._executor.batchable_statement  # both were released
         self.write_observers = self._executor.write_observers  # Each is called with the SQL of every write.
         self.schema = self._readers.schema
@@ -274,7 +275,7 @@ class Connection:
     @property
     def total_changes(self) -> int:
         """The total number of rows that this connection has written, excluding changes by triggers and cascades."""
-        return self._executor.counting.total
+        return self._counting.total
 
     @property
     def isolation_level(self) -> str | None:

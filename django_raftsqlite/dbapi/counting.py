@@ -55,6 +55,10 @@ class Counting:
         self.total += rowcount
         self.inserted = inserted or self.inserted
 
+    def continue_from(self, counts: Counts) -> None:
+        """Take over the counters of an earlier connection."""
+        self.inserted, self.changes, self.total = Inserted(counts.rowid), counts.changes, counts.total
+
     def counts(self) -> Counts:
         """Return the current counters, for a statement that reads them.
 

@@ -23,8 +23,9 @@ from ..node.status_types import NodeStatus
 from ..node.telemetry.clocks import uptime
 from ..node.telemetry.releases import installed_release, is_outdated
 from ..sqlite.determinism.connections import SQLiteConnection
-from ..sqlite.entry import Fence, Result, Row, SQLiteValue
+from ..sqlite.entry import Counts, Fence, Result, Row, SQLiteValue
 from ..sqlite.replay.locks import MAX_LEASE_MS, MAX_NAME_LENGTH
+from ..sqlite.sql.classify import may_count
 from ..sqlite.tables import PREFIX
 from .access import Gateway, Position, Registry, gateway
 from .files import DatabaseFile
@@ -38,6 +39,7 @@ __all__ = [
     "PREFIX",
     "Availability",
     "Connection",
+    "Counts",
     "DatabaseFile",
     "Ended",
     "Fence",
@@ -60,6 +62,7 @@ __all__ = [
     "gateway",
     "installed_release",
     "is_outdated",
+    "may_count",
     "memory_database",
     "uptime",
 ]

@@ -12,7 +12,7 @@ from itertools import groupby
 from ..common.clock import monotonic
 from ..common.interruptions import InternalTimeoutError, is_done, raise_if_interruption
 from ..exceptions import CommitOutcomeUnknown, WriteAborted
-from ..gateway import Connection, Gateway, Result
+from ..gateway import Connection, Counts, Gateway, Result, may_count
 from ..gateway import Ended as EndedByNode
 from ..gateway.batches import Answer, Limit, count_dropped, ended_after, run, run_together
 from ..sqlite.text import traits
@@ -77,6 +77,7 @@ class RequestRunner:
         self._room = Room()
         self._returned = Room.of_writes()
         self._fresh = False
+        self._counts = Counts(0, 0, 0)
         self._timeout = min(options.timeout or node.config.timeout + size / SLOWEST, MAX_WAIT_SECONDS)
 
     def units(self, asked: Sequence[ClientStatement]) -> list[Unit]:
@@ -140,6 +141,7 @@ class RequestRunner:
         def work() -> None:
             told.clear()
             self._returned = copy(room)
+            connection._counting.continue_from(self._counts)
             before(connection)
             with _limited(connection, seconds) if any(unit.unbounded for unit in units) else nullcontext():
                 for unit, refusal in zip(units, refusals, strict=True):
@@ -163,6 +165,7 @@ class RequestRunner:
             # COMMIT finds a violated foreign key only after all statements have succeeded.
             return [*told[: len(units) - 1], StatementOutcome(error, 0.0, reads=False)]
         finally:
+            self._counts = connection._counting.counts()
             connection.close()
         return told
 
@@ -270,22 +273,26 @@ class RequestRunner:
         """Run units in order, without a common transaction."""
         told: list[StatementOutcome] = []
         pairs = zip(units, list(self._checked(units, together=False)), strict=True)
+        counts = any(may_count(part) for unit in units for part in unit.parts)
 
-        def way(pair: tuple[Unit, Refused | None]) -> tuple[bool, bool, int]:
+        def way(pair: tuple[Unit, Refused | None]) -> tuple[bool, bool, bool, int]:
             unit, refusal = pair
+            # Only `transact` passes `last_insert_rowid()` and `changes()` on from unit to unit.
+            counted = counts and any(traits(part).dml or may_count(part) for part in unit.parts)
+            transacts = counted or (unit.unbounded and not unit.reads)
             # Rows share one log entry only as long as nothing else, such as CREATE TABLE, is in their batch.
-            shares = unit.reads or (len(unit.parts) == 1 and traits(unit.parts[0]).dml and not unit.unbounded)
-            return refusal is not None, unit.reads, 0 if shares else id(unit)
+            shares = unit.reads or (len(unit.parts) == 1 and traits(unit.parts[0]).dml)
+            return refusal is not None, transacts, unit.reads, 0 if shares and not transacts else id(unit)
 
-        for (refused, reads, _), group in groupby(pairs, way):
+        for (refused, transacts, reads, _), group in groupby(pairs, way):
             some = list(group)
             try:
                 if refused:
                     told += [StatementOutcome(refusal, 0.0, unit.reads) for unit, refusal in some if refusal]
+                elif transacts:
+                    told += self.transact([some[0][0]], rehearsed=not reads)
                 elif reads:
                     told += self.read([unit for unit, _ in some])
-                elif some[0][0].unbounded:
-                    told += self.transact([some[0][0]], rehearsed=True)
                 else:
                     told += self._send([unit for unit, _ in some], atomic=len(some[0][0].parts) > 1)
             except OUTAGES as error:

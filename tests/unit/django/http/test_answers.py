@@ -197,6 +197,22 @@ def test_a_string_of_statements_runs_completely_or_not_at_all(client: Client, wa
     assert client.rows("SELECT x FROM t") == [[1], [3], [4]]
 
 
+@pytest.mark.parametrize("way", ["request", "request?transaction", "execute?queue&wait"])
+def test_the_counters_pass_from_statement_to_statement(client: Client, way: str) -> None:
+    client.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, x)")
+    results = client.post(
+        f"/db/{way}",
+        "INSERT INTO t VALUES(7, 0), (8, 0)",
+        "SELECT count(*) FROM t",
+        "INSERT INTO t(x) SELECT 10 * last_insert_rowid() + changes()",
+        "UPDATE t SET x = 1 WHERE id = 7; UPDATE t SET x = 1 WHERE id = 0",
+        "INSERT INTO t(x) VALUES(10 * last_insert_rowid() + changes())",
+        "SELECT last_insert_rowid(), changes()",
+    ).results
+    assert client.rows("SELECT x FROM t") == [[1], [0], [82], [90]]
+    assert "queue" in way or results[-1]["values"] == [[10, 1]]
+
+
 def test_timings_and_the_index_stand_behind_the_results(city: Client) -> None:
     answer = city.post("/db/execute?timings&raft_index", ULM).json
     assert list(answer) == ["results", "time", "raft_index"]
