@@ -130,6 +130,11 @@ class Api:
         request.encoding = "utf-8"  # for the query string, whatever the body's charset is
         query = request.GET.dict()
         options = replace(parse_options(query), seen=seen_by(request, self._alias))
+        repeatable = route.answer in {Api.query, Api.request} or (route.answer is Api.execute and not options.queue)
+        if "Idempotency-Key" in request.headers and request.method != "GET" and not repeatable:
+            raise BadRequest(
+                "Idempotency-Key works only with /db/execute and /db/request, without ?queue. For a key, use If-Match"
+            )
         try:
             answer = route.answer(self, ApiRequest(request, Gateway.open(self._config), user, path, query, options))
         except StaleRead:
@@ -196,8 +201,6 @@ class Api:
             if not (asking.options.wait and str(error) == "no statements"):
                 raise
             asked = []
-        if "Idempotency-Key" in asking.http.headers:
-            raise BadRequest("an Idempotency-Key cannot be combined with ?queue")
         try:
             runner = self._runner(asking, body)
             runner.queue(runner.units(asked))

@@ -96,8 +96,6 @@ def _write(namespace: Namespace, key: str, request: HttpRequest, body: bytes, tt
 
 def _step(request: HttpRequest) -> int:
     """Return the number to add to a counter."""
-    if "Idempotency-Key" in request.headers:
-        raise BadRequest("Idempotency-Key does not work with POST on a key: use PUT with If-Match")
     try:
         return int(request.GET.dict()["incr"] or 1)
     except (KeyError, ValueError):
