@@ -6,52 +6,70 @@ import re
 from collections.abc import Collection, Iterator
 from typing import Any
 
+import apsw
+
 from ..gateway import SQLiteConnection
-from ..sqlite.text import quoted, tokens
+from ..sqlite.text import quoted, tokens, without_comments
 from .limits import Refused
 from .statements import OURS
 
-_LITERAL = "iif(typeof({0}) = 'text' AND instr({0}, char(0)), 'CAST(X''' || hex({0}) || ''' AS TEXT)', quote({0}))"
-"""A column's value as SQL. quote() alone would cut a text off at its first null character."""
+_VALUE = "iif(typeof({0}) = 'text', CAST({0} AS BLOB), quote({0}))"
+"""A column's value for :func:`_literal`. A text may have null characters, or bytes that are not UTF-8."""
 _SEARCHES = frozenset({"fts3", "fts4", "fts5"})
 _DERIVED = frozenset({"fts3tokenize", "fts4aux", "fts5vocab"})
 """Virtual tables that have no rows of their own."""
 _CONTENTLESS = re.compile(r"""[(,]\s*content\s*=\s*(''|""|``|\[\])\s*[,)]""", re.IGNORECASE)
 _ROWID = ("rowid", "_rowid_", "oid")
 _SQLITES = {
-    "sqlite_sequence": ('DELETE FROM "sqlite_sequence";\n', "name"),
-    "sqlite_stat1": ('ANALYZE "sqlite_master";\n', "tbl"),
+    "sqlite_sequence": ('DELETE FROM "sqlite_sequence" WHERE name IN ({});\n', "name, quote(name), quote(seq)"),
+    "sqlite_stat1": ('ANALYZE "sqlite_master";\n', "tbl, quote(tbl), quote(idx), quote(stat)"),
 }
-"""SQLite's own tables in a dump: the statement before their rows, and the column that names a table."""
+"""SQLite's own tables in a dump: the statement before their rows, and the table and the values of each row."""
 
 
 def dump(connection: SQLiteConnection, names: Collection[str] = ()) -> Iterator[str]:
-    """Yield the statements in rqlite's format. With ``names``, only these tables are dumped. Raises Refused."""
+    """Yield the statements in rqlite's format. ``names`` are the only tables, in lower case. Raises Refused."""
     listed: Any = connection.execute(
         "SELECT name, list.type, wr, sql FROM pragma_table_list AS list JOIN sqlite_schema USING (name)"
         " WHERE schema = 'main' AND list.type IN ('table', 'virtual') AND sqlite_schema.type = 'table' ORDER BY name"
     ).fetchall()
-    tables = [table for table in listed if not table[0].startswith(OURS)]
-    if names:
-        wanted = {name.lower() for name in names}
-        if unknown := wanted - {table[0].lower() for table in tables}:
-            raise Refused(f"no such table: {min(unknown)}")
-        tables = [table for table in tables if table[0].lower() in wanted]
+
+    def is_wanted(table: str) -> bool:
+        return not table.startswith(OURS) and (not names or table.lower() in names)
+
+    tables = [table for table in listed if is_wanted(table[0])]
+    if unknown := {*names} - {table[0].lower() for table in tables}:
+        raise Refused(f"no such table: {min(unknown)}")
     yield "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n"
     for name, kind, without_rowid, sql in tables:
         if not name.startswith("sqlite_"):
-            yield f"{sql};\n"
+            yield _ended(sql)
             if kind == "virtual":
                 yield from _virtual_rows(connection, name, sql)
             else:
                 yield from _rows(connection, name, rowids=not without_rowid)
-    yield from _sqlites_rows(connection, [table[0] for table in tables])
-    if not names:
-        others = "SELECT name, tbl_name, sql FROM sqlite_schema WHERE type != 'table' AND sql NOT NULL"
-        for name, table, sql in connection.execute(others):
-            if not str(name).startswith(OURS) and not str(table).startswith(OURS):
-                yield f"{sql};\n"
+    for name, *_ in listed:  # SQLite's own rows come last, since loading a table changes them
+        if name in _SQLITES:
+            before, columns = _SQLITES[name]
+            found: Any = connection.execute(f"SELECT {columns} FROM {name}")
+            if rows := [row for table, *row in found if is_wanted(table)]:
+                yield before.format(",".join(row[0] for row in rows))
+                yield from (f'INSERT INTO "{name}" VALUES({",".join(row)});\n' for row in rows)
+    found = connection.execute("SELECT name, tbl_name, sql FROM sqlite_schema WHERE type != 'table' AND sql NOT NULL")
+    yield from (_ended(sql) for name, table, sql in found if is_wanted(table) and not name.startswith(OURS))
     yield "COMMIT;\n"
+
+
+def _ended(sql: str) -> str:
+    """Return a definition with its semicolon, which a comment at its end would swallow."""
+    return f"{sql if apsw.complete(f'{sql};') else without_comments(sql)};\n"
+
+
+def _literal(value: bytes | str) -> str:
+    if isinstance(value, str):
+        return value
+    text = value.decode(errors="replace")
+    return f"CAST(X'{value.hex()}' AS TEXT)" if "\0" in text or "\ufffd" in text else apsw.format_sql_value(text)
 
 
 def _rows(connection: SQLiteConnection, name: str, *, rowids: bool, always: bool = False) -> Iterator[str]:
@@ -64,11 +82,12 @@ def _rows(connection: SQLiteConnection, name: str, *, rowids: bool, always: bool
     key_index = connection.execute("SELECT 1 FROM pragma_index_list(?) WHERE origin = 'pk'", (name,)).fetchall()
     if any(key for _, key, _ in described) and not key_index:  # an INTEGER PRIMARY KEY is the rowid
         rowid = None
-    values = ", ".join(_LITERAL.format(column) for column in columns)
+    values = ", ".join(_VALUE.format(column) for column in columns)
     order = f"ORDER BY {rowid}" if rowid else ""
     rows: Any = connection.execute(f"SELECT {rowid or 'NULL'}, {values} FROM {table} {order}")
     expected = 1
-    for number, *row in rows:
+    for number, *stored in rows:
+        row = map(_literal, stored)
         if rowid is None or (number == expected and not always):
             yield f"INSERT INTO {table} VALUES({','.join(row)});\n"
         else:
@@ -88,17 +107,3 @@ def _virtual_rows(connection: SQLiteConnection, name: str, sql: str) -> Iterator
             yield f"INSERT INTO {quoted(name)}({quoted(name)},rank) VALUES({key!s},{value!s});\n"
     if module not in _DERIVED:
         yield from _rows(connection, name, rowids=module in _SEARCHES, always=True)
-
-
-def _sqlites_rows(connection: SQLiteConnection, names: list[str]) -> Iterator[str]:
-    """Yield the rows of SQLite's internal tables. They come last, since loading a table changes them."""
-    for name, (before, column) in _SQLITES.items():
-        if name not in names:
-            continue
-        described = connection.execute("SELECT name FROM pragma_table_info(?)", (name,)).fetchall()
-        values = ", ".join(f"quote({each!s})" for (each,) in described)
-        found: Any = connection.execute(f"SELECT {column}, {values} FROM {name}").fetchall()
-        rows = [row for table, *row in found if not table.startswith(OURS)]
-        if rows:
-            yield before
-            yield from (f'INSERT INTO "{name}" VALUES({",".join(row)});\n' for row in rows)

@@ -191,6 +191,38 @@ def test_the_shells_dump_of_a_search_index_loads(client: Client) -> None:
     assert [client.rows(sql) for sql in QUESTIONS[:2]] == expected
 
 
+def test_a_dump_of_some_tables_has_their_rules_and_leaves_the_others_alone(client: Client) -> None:
+    for name in ("some", "other"):
+        client.execute(
+            f"CREATE TABLE {name}(id INTEGER PRIMARY KEY AUTOINCREMENT, x)",
+            f"CREATE UNIQUE INDEX {name}_x ON {name}(x)",
+            f"CREATE TRIGGER {name}_gone AFTER INSERT ON {name} WHEN new.x = 0 BEGIN DELETE FROM {name}; END",
+            f"INSERT INTO {name}(x) VALUES(1), (0)",
+        )
+    rules = "SELECT name, sql FROM sqlite_schema UNION SELECT * FROM sqlite_sequence"
+    before, dump = client.rows(rules), client.ask("GET", "/db/backup?fmt=sql&tables=some").body
+    client.execute("DROP TABLE some")
+    assert "error" not in client.ask("POST", "/db/load", dump).results[0]
+    assert client.rows(rules) == before
+
+
+@pytest.mark.parametrize(
+    "odd",
+    [
+        "CREATE VIEW v AS SELECT 1 -- why",
+        "CREATE INDEX i ON t(x) /* why",
+        "INSERT INTO t VALUES(CAST(x'ff41' AS TEXT))",
+    ],
+)
+def test_a_dump_loads_in_spite_of_a_last_comment_or_a_damaged_text(client: Client, odd: str) -> None:
+    client.execute("CREATE TABLE t(x)", "INSERT INTO t VALUES('it''s')", odd)
+    content = "SELECT name FROM sqlite_schema UNION SELECT typeof(x) || hex(x) FROM t"
+    before, dump = client.rows(content), client.ask("GET", "/db/backup?fmt=sql").body
+    client.execute("DROP TABLE t", "DROP VIEW IF EXISTS v")
+    assert "error" not in client.ask("POST", "/db/load", dump).results[0]
+    assert client.rows(content) == before
+
+
 def test_a_dump_names_the_table_that_it_cannot_have(client: Client) -> None:
     client.execute("CREATE TABLE doc(x)", "CREATE VIRTUAL TABLE bare USING fts5(x, content = '')")
     assert b"CREATE TABLE doc" in client.ask("GET", "/db/backup?fmt=sql&tables=DOC").body
