@@ -65,6 +65,8 @@ def _leave_out_ours(connection: SQLiteConnection) -> None:
     for (name,) in tables:
         if str(name).startswith(PREFIX) or name == ANSWERS:
             connection.execute(f"DROP TABLE {quoted(str(name))}")
+        elif name == "raftsqlite_cache":  # it may hold sessions, and a restore would empty it anyway
+            connection.execute("DELETE FROM raftsqlite_cache")
 
 
 def load_file(alias: str, node: Gateway, begun: bytes, rest: Stream, backups: Path) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,8 @@ from django.contrib.auth import get_user_model
 from django.core.exceptions import ImproperlyConfigured
 from django.test import override_settings
 
+from django_raftsqlite.cache.statements import ENTRIES
+from django_raftsqlite.gateway import Gateway
 from django_raftsqlite.http.api import Api
 from django_raftsqlite.http.credentials import hidden_columns
 from django_raftsqlite.http.users import Users
@@ -114,6 +117,15 @@ def test_a_backup_with_credentials_needs_the_permission(reports: Client) -> None
         answer = reports.ask("GET", f"/db/backup{query}")
         assert answer.status == 400 and b'needs the permission "credentials"' in answer.body
     assert b"CREATE TABLE copy" in reports.ask("GET", "/db/backup?fmt=sql&tables=copy").body
+
+
+def test_a_backup_has_no_sessions_from_the_cache(node_config: NodeConfig, tmp_path: Path) -> None:
+    with closing(Gateway.open(node_config).connect(5)) as connection:
+        ENTRIES.create(connection)
+        connection.execute(f"INSERT INTO {ENTRIES.name} VALUES(1, '', 'a session', NULL, 0, 0, 0, 0)")
+        answer = permitted(node_config, tmp_path, "backup").ask("GET", "/db/backup")
+        connection.execute(f"DROP TABLE {ENTRIES.name}")
+    assert answer.status == 200 and b"a session" not in answer.body
 
 
 @pytest.mark.parametrize("permissions", [("all",), ("query", "backup", "credentials")])
