@@ -158,8 +158,9 @@ class Inbox:
             return
         with self._reading, self._node.reading() as reader:
             lineage, exists = Gateway.lineage(reader), TABLE.exists(reader)
-            if lineage != self._lineage:  # the first look, or a restore has turned the ids back
-                newest = reader.execute(NEWEST).get if exists else 0
+            newest = reader.execute(NEWEST).get if exists else 0
+            # The ids go back with a restore, and with a dump that empties `sqlite_sequence`.
+            if lineage != self._lineage or newest < self._position:
                 with self._mutex:
                     self._lineage, self._position = lineage, newest
                     self._due.update(self._named)

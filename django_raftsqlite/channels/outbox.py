@@ -57,16 +57,16 @@ class Outbox:
 
     def write(self, sql: str, values: tuple[Any, ...]) -> Relayed:
         """Pass a write to the hosting process. Raises Unavailable; a later failure is logged."""
-        statements: list[Asked] = []
+        statements: list[Asked] = [(sql, values)]
         if not self._node.rows(TABLE.lookup):
             self._relay.send(TABLE.statements)
         elif monotonic() - self._pruned >= PRUNE_INTERVAL_SECONDS:
             self._pruned = monotonic()
-            statements.append((PRUNE, ()))
+            statements.append((PRUNE, ()))  # last, so that the new id is above theirs even without `sqlite_sequence`
         if not self._node.hosting:
             remembered = round((self._node.config.timeout + REMEMBERED_SECONDS) * 1000)
-            statements.append((ONCE, (f"{self.prefix}!", remembered, next(self._writes))))
-        return self._relay.send([*statements, (sql, values)])
+            statements.insert(0, (ONCE, (f"{self.prefix}!", remembered, next(self._writes))))
+        return self._relay.send(statements)
 
     @contextmanager
     def failing_since(self, called: float) -> Iterator[None]:
@@ -82,7 +82,7 @@ class Outbox:
 
     def in_progress(self, kind: int, target: str) -> list[str]:
         """Return the ids of the messages to a target that may not be in the table yet."""
-        rows = (batch.statements[-1][1] for batch in self._relay.unsettled())
+        rows = (values for batch in self._relay.unsettled() for _, values in batch.statements)
         return [values[2] for values in rows if values[:2] == (kind, target)]
 
     def drain(self, most: int, stalled: float) -> bool:

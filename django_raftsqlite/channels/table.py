@@ -54,7 +54,8 @@ CLEAR = f"DELETE FROM {NAME}"
 TAKE_DIRECT = f"DELETE FROM {NAME} WHERE id = ?"
 TAKE_AS_MEMBER = f"UPDATE {NAME} SET taken = ?1 WHERE id = ?2 AND taken < ?1"
 
-NEWEST = f"SELECT coalesce(max(id), 0) FROM {NAME}"
+NEWEST = f"""SELECT max((SELECT ifnull(max(id), 0) FROM {NAME}), ifnull(max(seq), 0))
+    FROM sqlite_sequence WHERE name = '{NAME}'"""
 AFTER = f"SELECT id, kind, target, detail, expires, body FROM {NAME} WHERE id > ? ORDER BY id"
 MEMBERS = f"SELECT detail FROM {NAME} WHERE target = ? AND kind = {Kind.MEMBER}"
 UNREAD = f"""SELECT count(*) FROM {NAME} WHERE target = ? AND kind = {Kind.DIRECT} AND expires > ?

@@ -233,6 +233,23 @@ async def test_messages_and_memberships_expire_and_their_rows_go(monkeypatch: py
 
 @pytest.mark.parametrize("named", [False, True])
 @in_a_loop
+async def test_messages_arrive_after_a_dump_has_emptied_sqlite_sequence(named: bool, monkeypatch: Any) -> None:
+    monkeypatch.setattr(outbox, "PRUNE_INTERVAL_SECONDS", 0)
+    layer = GroupLayer()
+    channel = "thumbnails" if named else await layer.new_channel()
+    for _ in range(3):
+        await received(layer, channel)
+    expired = "UPDATE raftsqlite_channels SET expires = 0"
+    await asyncio.to_thread(batches.execute, [expired, "DELETE FROM sqlite_sequence WHERE name GLOB '*_channels'"])
+    await layer.group_add("room", await layer.new_channel())
+    waiting = asyncio.create_task(layer.receive(channel))
+    await asyncio.wait([waiting], timeout=0.1)
+    await layer.send(channel, {"n": 1})
+    assert await asyncio.wait_for(waiting, scaled(3)) == {"n": 1}
+
+
+@pytest.mark.parametrize("named", [False, True])
+@in_a_loop
 async def test_a_cancelled_receive_loses_nothing(named: bool) -> None:
     layer = GroupLayer()
     channel, got = "thumbnails" if named else await layer.new_channel(), []
