@@ -169,7 +169,11 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
         self.require_valid_channel_name(channel)
         process = self._process()
         if process.inbox.owns(channel):
-            process.inbox.leave(group, channel, self.expiry)
+            try:
+                with suppress(OperationalError):  # earlier rows count first: a message, or another process's add
+                    await self._run(process.threads, process.inbox.catch_up)
+            finally:
+                process.inbox.leave(group, channel, self.expiry)
         elif "!" in channel:
             await self._write(process, table.INSERT, _row(Kind.LEAVE, group, channel, self.group_expiry), wait=True)
         else:

@@ -22,6 +22,7 @@ from ledger.models import Account
 
 from django_raftsqlite import batches
 from django_raftsqlite.channels import GroupLayer, outbox
+from django_raftsqlite.channels.inbox import Inbox
 from django_raftsqlite.exceptions import Unavailable
 from django_raftsqlite.gateway import Gateway, gateway
 from django_raftsqlite.gateway.relay import Relay
@@ -178,6 +179,23 @@ async def test_another_process_adds_and_removes_a_member_in_order_with_its_messa
     await here.group_discard("room", channel)
     await here.group_send("room", {"n": "after"})
     assert await received(there, channel) == []
+
+
+@in_a_loop
+async def test_a_member_leaves_after_what_other_processes_did_before(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Inbox, "_follow", lambda _: None)  # it has not come round to the new rows yet
+    layer, other = GroupLayer(), GroupLayer()
+    channel = await member(layer, "lobby")
+    await other.group_send("lobby", {"n": "before"})
+    await other.group_add("room", channel)
+    await settled()
+    for group in ("lobby", "room"):
+        await layer.group_discard(group, channel)
+        await other.group_send(group, {"n": "after"})
+    await other.send(channel, {"n": "end"})
+    await settled()
+    await layer.new_channel()
+    assert [await layer.receive(channel) for _ in range(2)] == [{"n": "before"}, {"n": "end"}]
 
 
 @in_a_loop
