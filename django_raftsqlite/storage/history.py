@@ -64,8 +64,8 @@ class History:
         self._deleted: dict[str, list[Version]] = {}
         for row in store._rows(f"{_DELETED} AND changed > ?", moment - SLACK_SECONDS):
             self._deleted.setdefault(row[1], []).append(Version(Entry(*row[:5]), row[5]))
-        absent = store._rows("SELECT file FROM raftsqlite_files_gaps WHERE since <= ?1 AND ?1 < until", moment)
-        self._absent = {file for (file,) in absent}
+        gaps = "SELECT file, min(since) FROM raftsqlite_files_gaps WHERE until > ? GROUP BY file"
+        self._gap_since: dict[int, float] = dict(store._rows(gaps, moment))
 
     def holder(self, name: str, *, slack: float = SLACK_SECONDS) -> Version | None:
         """Return the file that had the name at the moment, or else within ``slack`` seconds of it."""
@@ -76,8 +76,10 @@ class History:
         def distance(version: Version) -> float:
             return max(version.entry.modified - self._moment, self._moment - version.deleted, 0.0)
 
-        near = [each for each in versions if each.entry.id not in self._absent and distance(each) <= slack]
-        return min(near, key=lambda each: (distance(each), -each.entry.modified), default=None)
+        gap_since = {each: self._gap_since.get(each.entry.id, inf) for each in versions}
+        near = [each for each in versions if gap_since[each] > self._moment and distance(each) <= slack]
+        # An import keeps a file's old time. So of several, the first to lose the name afterwards is the one.
+        return min(near, key=lambda each: (distance(each), min(gap_since[each], each.deleted)), default=None)
 
     def restore(self, named: Iterable[str]) -> Outcome:
         """Give each name back to its file of the moment. ``named`` are the names in the site's restored rows."""

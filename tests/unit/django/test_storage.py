@@ -32,6 +32,7 @@ from django_raftsqlite.gateway import Gateway, gateway
 from django_raftsqlite.node.registry import close_node, open_node
 from django_raftsqlite.storage import FileChanged, FileTooLarge, GroupStorage, NoRoom, respond, serve, validate_size
 from django_raftsqlite.storage import database as databases
+from django_raftsqlite.storage.history import History
 from django_raftsqlite.storage.store import ABANDONED_AFTER_SECONDS, CHUNK
 from django_raftsqlite.validation import check_settings
 from tests.support.forks import in_child
@@ -724,6 +725,17 @@ def test_import_and_export_keep_names_contents_and_times(storage, media, tmp_pat
     assert "9 copied" in command("export", tmp_path / "out")
     assert tree(tmp_path / "out") == tree(media)
     assert "0 copied, 9 already there" in command("export", tmp_path / "out")
+
+
+def test_a_restore_undoes_a_later_import_of_an_earlier_file(storage, tmp_path):
+    storage.store.save("a", [b"right"], size=5, rename=None, modified=1.0)
+    (tmp_path / "a").write_text("wrong")
+    os.utime(tmp_path / "a", (2, 2))
+    moment = time.time()
+    command("import", str(tmp_path), "--overwrite")
+    for _ in range(2):
+        History(storage.store, moment).restore(["a"])
+        assert content(storage, "a") == b"right"
 
 
 def test_an_interrupted_import_continues(storage, media, monkeypatch):
