@@ -96,10 +96,8 @@ class GroupStorage(Storage):
         store = self.store
         if kind == "r":
             return io.BufferedReader(Reader(store, self._entry(name)))
-        base = None
-        if kind[0] != "w":
-            store.database.catch_up()
-            base = self._entry(name) if kind == "r+" else store.find(name, ask_leader=False)
+        store.database.catch_up()  # a new node has no file until then
+        base = self._entry(name) if kind == "r+" else None if kind[0] == "w" else store.find(name, ask_leader=False)
         return Draft(store, name, kind[0], base)
 
     def save(self, name: str | None, content: IO[Any], max_length: int | None = None) -> str:

@@ -128,6 +128,17 @@ def test_a_file_is_written_where_only_the_databases_folder_is_writable(storage, 
     assert storage.size("notes.txt") == 4
 
 
+def test_the_first_use_of_a_node_can_be_to_write_a_file(node, tmp_path, monkeypatch):
+    name = tmp_path / "new.sqlite3"
+    monkeypatch.setitem(connections.settings, "new", {**connections.settings[ALIAS], "NAME": str(name)})
+    try:
+        with GroupStorage(database="new", reserve_bytes=0).open("a", "w") as file:
+            file.write("a")
+    finally:
+        close_node(name)
+        del connections["new"]
+
+
 def test_a_file_that_is_open_for_writing_is_saved_when_it_is_closed(storage):
     with storage.open("notes.txt", "w") as file:
         file.write("grüß")
