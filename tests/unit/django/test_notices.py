@@ -213,3 +213,8 @@ def test_who_listened_to_another_history_is_told() -> None:
 def test_limits_are_named(channel: str, payload: str, problem: str) -> None:
     with pytest.raises(ValueError, match=problem):
         notify(channel, payload)
+
+
+def test_a_number_is_no_channel() -> None:
+    with pytest.raises(ValueError, match="with a str"):
+        listen(5)
