@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
+from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError, OutputWrapper
 from django.db import Error
 
@@ -52,7 +53,8 @@ def add(verbs: Verbs) -> None:
 
 def run(context: Context) -> None:
     """Run the action. Raises CommandError: status 1 for a missing key or another version, 2 for anything else."""
-    context.check_database()
+    with command_errors(CommandError, ImproperlyConfigured, returncode=2):
+        context.check_database()
     options = context.options
     with command_errors(Error, OverflowError, TypeError, ValueError, returncode=2):
         _act(Namespace(options["namespace"], using=context.alias), options, context.command.stdout)

@@ -395,3 +395,9 @@ def test_the_command_tells_a_missing_key_from_a_mistake(monkeypatch: pytest.Monk
         with pytest.raises(CommandError) as caught:
             raft_keys(*words)
         assert (caught.value.returncode, words) == (status, words)
+
+
+def test_the_command_does_not_take_a_wrong_database_for_a_missing_key() -> None:
+    with pytest.raises(CommandError, match="no database") as raised:
+        call_command("raft", "keys", "get", "settings", "mode", "--database", "typo")
+    assert raised.value.returncode == 2
