@@ -76,8 +76,7 @@ def advertising(config: NodeConfig, url: str | None) -> Iterator[None]:
 
 def _tell(node: Gateway, url: str | None, told: bytes | None) -> bytes | None:
     """Write the URL unless it was already written in this lineage, and return the lineage."""
-    with node.reading() as reader:
-        lineage = node.lineage(reader)
+    lineage = node.position().lineage
     if lineage == told:
         return told
     status = node.status()

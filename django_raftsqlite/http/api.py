@@ -213,8 +213,7 @@ class Api:
             return _json({"results": [], "sequence_number": self._sequence})
 
     def _runner(self, asking: ApiRequest, body: bytes) -> RequestRunner:
-        hidden = self._hidden_from(asking.user)
-        return RequestRunner(asking.node, self._numbers, asking.options, len(body), hidden=hidden)
+        return RequestRunner(asking.node, self._numbers, asking.options, len(body), self._hidden_from(asking.user))
 
     def _hidden_from(self, user: str) -> Hidden:
         return NOTHING if self._users is None or self._users.may(user, [CREDENTIALS]) else self._credentials
@@ -241,9 +240,9 @@ class Api:
             return _plain(403, "loading is off: start the server with --allow-load BACKUP_DIRECTORY\n")
         body = Body(asking.http).unpacked()
         begun = body.read(len(MAGIC))
-        if begun != MAGIC:
-            return self._load_text(asking, begun + read_rest(body))
         try:
+            if begun != MAGIC:
+                return self._load_text(asking, begun + read_rest(body))
             load_file(self._alias, asking.node, begun, body, self._backups)
         except Refused as error:
             return _json({"results": [{"error": str(error)}]})
@@ -252,10 +251,7 @@ class Api:
         return _json({"results": []})
 
     def _load_text(self, asking: ApiRequest, body: bytes) -> HttpResponse:
-        try:
-            script = read_script(asking.node, body)
-        except Refused as error:
-            return _json({"results": [{"error": str(error)}]})
+        script = read_script(asking.node, body)
         if not script.statements:
             if not body.strip():
                 raise BadRequest("no statements")

@@ -81,18 +81,11 @@ def read_body(request: HttpRequest) -> bytes:
     if request.headers.get("Content-Encoding", "identity").strip().lower() != "identity":
         raise BadRequest("Content-Encoding is not supported here: send the body uncompressed", status=415)
     body = Body(request)
-    if (body.length or 0) > MOST_BODY:
-        raise _too_large()
-    return read_rest(body)
+    return read_rest(body, body.length or 0)
 
 
-def read_rest(stream: Stream) -> bytes:
-    """Read to the end, within the limit for a request. Raises BadRequest."""
-    found = stream.read(MOST_BODY + 1)
-    if len(found) > MOST_BODY:
-        raise _too_large()
+def read_rest(stream: Stream, announced: int = 0) -> bytes:
+    """Read to the end, within the limit for a request. Raises BadRequest, at once if too much is ``announced``."""
+    if announced > MOST_BODY or len(found := stream.read(MOST_BODY + 1)) > MOST_BODY:
+        raise BadRequest(f"a request is limited to {MOST_BODY // MIB} MiB: split it up", status=413)
     return found
-
-
-def _too_large() -> BadRequest:
-    return BadRequest(f"a request is limited to {MOST_BODY // MIB} MiB: split it up", status=413)

@@ -13,7 +13,7 @@ from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
-from ..sqlite.text import Token, outer_tokens, quoted, tokens, traits, without_comments
+from ..sqlite.text import outer_tokens, quoted, target_table, tokens, traits, without_comments
 from .limits import Refused
 
 Hidden = frozenset[tuple[str, str]]
@@ -99,7 +99,7 @@ def masked(sql: str, hidden: Hidden, describe: Callable[[str], tuple[list[str] |
     last = next((n for n in range(first, len(words)) if words[n] in {"ORDER", "LIMIT", ";"}), None)
     begin, end = outer[first][0] + len("RETURNING"), len(sql) if last is None else outer[last][0]
     commas = [place for place, token in outer[first:last] if token.text == ","]
-    table = quoted(_target(outer, words, traits(sql).verb))
+    table = quoted(target_table(sql))
 
     def values_of(value: str) -> list[str]:
         names, reveals = describe(f"SELECT {value} FROM {table}")
@@ -115,12 +115,3 @@ def masked(sql: str, hidden: Hidden, describe: Callable[[str], tuple[list[str] |
 
     values = [each for a, b in pairwise([begin - 1, *commas, end]) for each in values_of(sql[a + 1 : b])]
     return f"{sql[:begin]} {','.join(values)} {sql[end:]}"
-
-
-def _target(outer: list[tuple[int, Token]], words: list[str], verb: str) -> str:
-    """Return the name of the table that a write changes, or an empty text if the statement is malformed."""
-    keyword = {"UPDATE": "UPDATE", "DELETE": "FROM"}.get(verb, "INTO")
-    place = words.index(keyword) + 1 if keyword in words else len(words)
-    place += 2 * (words[place : place + 1] == ["OR"])
-    place += 2 * (words[place + 1 : place + 2] == ["."])
-    return outer[place][1].name if place < len(outer) else ""

@@ -91,15 +91,10 @@ def time_limit(asked: float | None) -> float:
 class Room:
     """A request's remaining budget of rows and bytes. JSON may be 1.5 times as large, since BLOBs grow in it."""
 
-    def __init__(self, size: int | None = None) -> None:
+    def __init__(self, *, of_writes: bool = False) -> None:
         self._most_rows = self._rows = MOST_ROWS
-        self._most_bytes = self._bytes = MOST_ANSWER if size is None else size
+        self._most_bytes = self._bytes = min(MOST_RETURNED, MOST_ANSWER) if of_writes else MOST_ANSWER
         self._encoded = self._bytes * 3 // 2
-
-    @classmethod
-    def of_writes(cls) -> Room:
-        """Return the room for the rows of writes, and of SELECTs in their transaction."""
-        return cls(min(MOST_RETURNED, MOST_ANSWER))
 
     def take(self, row: tuple[object, ...]) -> None:
         """Charge a row to the budget. Raises OverLimit."""

@@ -35,10 +35,11 @@ def rehearse(
 ) -> list[Checked]:
     """Return one answer for each statement. Raises Unavailable."""
     fatal: dict[int, OverLimit] = {}
+    room = Room(of_writes=True)  # each attempt gets a copy
     while True:
         found: list[Checked] = []
         answers = in_worker(
-            node, _rehearse, planned, fatal, options, hidden=hidden, room=Room.of_writes(), foreign_keys=foreign_keys
+            node, _rehearse, planned, fatal, options, hidden=hidden, room=room, foreign_keys=foreign_keys
         )
         try:
             for checked in answers:

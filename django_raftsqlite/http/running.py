@@ -69,13 +69,13 @@ class RequestRunner:
     ``numbers`` are those of all requests of this process. The client must not learn the ``hidden`` columns.
     """
 
-    def __init__(self, node: Gateway, numbers: Numbers, options: Options, size: int, *, hidden: Hidden) -> None:
+    def __init__(self, node: Gateway, numbers: Numbers, options: Options, size: int, hidden: Hidden) -> None:
         self._hidden = hidden
         self._node = node
         self._numbers = numbers
         self._options = options
         self._room = Room()
-        self._returned = Room.of_writes()
+        self._returned = Room(of_writes=True)
         self._fresh = False
         self._counts = Counts(0, 0, 0)
         self._timeout = min(options.timeout or node.config.timeout + size / SLOWEST, MAX_WAIT_SECONDS)
