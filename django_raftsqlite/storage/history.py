@@ -23,7 +23,7 @@ from django.utils.module_loading import import_string
 from ..gateway import OwnTable
 from ..gateway.batches import Asked
 from .backend import GroupStorage
-from .store import Entry, Store, clean_name
+from .store import _DELETE, _UNDELETE, Entry, Store, clean_name
 
 SLACK_SECONDS = 1.0
 """Seconds by which the time of a file may differ from that of the row that names it."""
@@ -33,10 +33,6 @@ GAPS = OwnTable(
     "CREATE TABLE IF NOT EXISTS raftsqlite_files_gaps(file INTEGER NOT NULL, since REAL, until REAL) STRICT",
 )
 _DELETED = "SELECT id, name, size, sha256, modified, changed FROM raftsqlite_files WHERE state = 'deleted'"
-_DISPLACE = """UPDATE raftsqlite_files SET state = 'deleted', changed = ?1, expires = ?1 + ?2
-    WHERE state = 'stored' AND name = ?3 AND id != ?4"""
-_REVIVE = """UPDATE raftsqlite_files SET state = 'stored', expires = NULL
-    WHERE id = ? AND state IN ('deleted', 'stored')"""
 
 
 class Version(NamedTuple):
@@ -108,8 +104,8 @@ class History:
         entry, now = version.entry, time.time()
         batch: list[Asked] = [
             ("INSERT INTO raftsqlite_files_gaps VALUES (?, ?, ?)", (entry.id, version.deleted, now)),
-            (_DISPLACE, (now, self._store.keep_deleted, entry.name, entry.id)),
-            (_REVIVE, (entry.id,)),
+            (_DELETE, (now, self._store.keep_deleted, entry.name)),
+            (_UNDELETE, (entry.id,)),
         ]
         return self._store._write(batch, GAPS) == 1
 
