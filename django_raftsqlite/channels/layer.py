@@ -194,7 +194,7 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
     async def flush(self) -> None:
         """Remove all messages and groups, in all processes."""
         process = self._process()
-        await self._run(process.outbox.thread, self._flush, process)
+        await self._run(process.outbox.relay.sending, self._flush, process)
 
     def _process(self) -> _Process:
         """Return the layer's state in this process. Nothing is read or started yet."""
@@ -242,8 +242,8 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
                     process.inbox.catch_up()
             return batch
 
-        batch = await self._run(outbox.thread, write)
-        if outbox.is_local and not process.inbox.has_consumers:
+        batch = await self._run(outbox.relay.sending, write)
+        if outbox.relay.is_local and not process.inbox.has_consumers:
             # This may be a job, and nobody else would have the write if the process ended now.
             await self._run(process.threads, outbox.wait, batch, process.node.config.timeout)
         elif wait:

@@ -27,7 +27,7 @@ REMEMBERED_SECONDS = 60
 class Outbox:
     """Hands rows to the hosting process, and knows which of them are still under way.
 
-    Only ``thread`` writes, so that writes keep their order. Any thread may use the ids and :meth:`wait`.
+    Only ``relay.sending`` writes, so that writes keep their order. Any thread may use the ids and :meth:`wait`.
     """
 
     def __init__(self, node: Gateway) -> None:
@@ -35,16 +35,10 @@ class Outbox:
         self.numbers = count(1)
         """Orders this process's messages and its changes of memberships."""
         self._node = node
-        self._relay = node.relay()
-        self.thread = self._relay.sending
+        self.relay = node.relay()
         self._writes = count(1)
         self._pruned = 0.0
         self._failure = (-inf, "")
-
-    @property
-    def is_local(self) -> bool:
-        """Whether writes wait in this process, and so would end with it."""
-        return self._relay.is_local
 
     def new_id(self) -> str:
         """Return the ``detail`` of a new message."""
@@ -59,14 +53,14 @@ class Outbox:
         """Pass a write to the hosting process. Raises Unavailable; a later failure is logged."""
         statements: list[Asked] = [(sql, values)]
         if not self._node.rows(TABLE.lookup):
-            self._relay.send(TABLE.statements)
+            self.relay.send(TABLE.statements)
         elif monotonic() - self._pruned >= PRUNE_INTERVAL_SECONDS:
             self._pruned = monotonic()
             statements.append((PRUNE, ()))  # last, so that the new id is above theirs even without `sqlite_sequence`
         if not self._node.hosting:
             remembered = round((self._node.config.timeout + REMEMBERED_SECONDS) * 1000)
             statements.insert(0, (ONCE, (f"{self.prefix}!", remembered, next(self._writes))))
-        return self._relay.send(statements)
+        return self.relay.send(statements)
 
     @contextmanager
     def failing_since(self, called: float) -> Iterator[None]:
@@ -82,12 +76,12 @@ class Outbox:
 
     def in_progress(self, kind: int, target: str) -> list[str]:
         """Return the ids of the messages to a target that may not be in the table yet."""
-        rows = (values for batch in self._relay.unsettled() for _, values in batch.statements)
+        rows = (values for batch in self.relay.unsettled() for _, values in batch.statements)
         return [values[2] for values in rows if values[:2] == (kind, target)]
 
     def drain(self, most: int, stalled: float) -> bool:
         """Wait until no more than ``most`` writes are pending, or they stall. Return whether the call waited."""
-        unsettled = self._relay.unsettled()
+        unsettled = self.relay.unsettled()
         return len(unsettled) > most and self.wait(unsettled[-most - 1], stalled)
 
     def wait(self, batch: Relayed, stalled: float) -> bool:
@@ -95,7 +89,7 @@ class Outbox:
 
         The wait also ends if this process is in a transaction, which may be the caller's and holds all writes up.
         """
-        oldest = next(iter(self._relay.unsettled()), batch).since
+        oldest = next(iter(self.relay.unsettled()), batch).since
         if is_done(batch.settled, oldest + USUAL_COMMIT_SECONDS - monotonic()):
             return True
         with suppress(Error):
