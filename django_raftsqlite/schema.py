@@ -15,7 +15,7 @@ from django.db.models import OrderBy
 
 from .migrating.advice import advice_for
 from .migrating.declarations import require_fields
-from .migrating.dropping import drop_references, dropping_columns
+from .migrating.dropping import drop_references, drop_views, dropping_columns
 from .migrating.foreign_keys import WrittenTables, cascading
 from .migrating.in_place import InPlace
 from .migrating.rebuild import Participant, Rebuild
@@ -188,6 +188,7 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
     def delete_model(self, model, handle_autom2m=True):
         super().delete_model(model, handle_autom2m)
         if self._rebuild is None and self.keeps_undeclared and not self.collect_sql:
+            drop_views(self, strip_quotes(model._meta.db_table))
             self._deleted_tables += (strip_quotes(model._meta.db_table),)
 
     def add_constraint(self, model, constraint):
@@ -220,8 +221,8 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
         through, new_name = old_field.remote_field.through, new_field.remote_field.through._meta.db_table
         old_name = through._meta.db_table
         with self.one_transaction(), ExitStack() as stack:
-            if old_name != new_name and Undeclared(self, through).exist():
-                # Django would silently drop those with the old table. It rebuilds a table that has its new name.
+            if old_name != new_name:
+                # Django would lose the counter of ids and all undeclared parts. Under one name, it rebuilds instead.
                 self.alter_db_table(through, old_name, new_name)
                 through._meta.db_table = new_name
                 stack.callback(setattr, through._meta, "db_table", old_name)

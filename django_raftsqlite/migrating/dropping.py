@@ -1,4 +1,4 @@
-"""Drops the indexes and constraints that need a dropped column or table, as PostgreSQL does."""
+"""Drops the indexes, constraints and views that need a dropped column or table, as PostgreSQL does."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from django.db import OperationalError
 from ..sqlite.sql.create_table import Clause
 from ..sqlite.text import Token, folded, quoted, without_comments
 from .advice import is_refusal, warn_of_drop
-from .rebuild import rebuild_as
-from .stored import Part, Table, needing, read_table, savepoint
+from .rebuild import rebuild_script
+from .stored import Part, Table, needing, read_table, savepoint, views_of
 
 BY_DJANGO = re.compile(r'CREATE (UNIQUE )?INDEX ".*_[0-9a-f]{8}(?:_uniq)?" (?:/\*.*\*/ )?ON "[^"]*" \((.*)\)')
 """The index of a field or of ``unique_together``, whose name may be that of a former table or column."""
@@ -96,11 +96,27 @@ def drop_references(editor: Any, parent: str) -> None:
             warn_of_drop("foreign key", name, child, f"because it needs the removed table {parent}")
 
 
+def drop_views(editor: Any, table: str) -> None:
+    """Drop the views that have read a dropped table. SQLite would refuse each later rebuild of any table."""
+    for view in (part.name for part in views_of(editor, table) if part.kind == "view"):
+        try:
+            editor.look_up(f"SELECT 1 FROM {quoted(view)} LIMIT 0")
+        except OperationalError as error:
+            if not is_refusal(error):
+                raise
+            editor.execute(f"DROP VIEW {quoted(view)}", None)
+            warn_of_drop("view", view, table, f"because it needs the removed table {table}")
+
+
 def _drop_clauses(editor: Any, name: str, clauses: Sequence[Clause]) -> None:
     """Drop constraints. Only a named check goes without a rebuild: https://sqlite.org/lang_altertable.html."""
-    if all(clause.kind == "CHECK" and clause.name for clause in clauses):
-        for clause in clauses:
-            editor.execute(f"ALTER TABLE {quoted(name)} DROP CONSTRAINT {quoted(str(clause.name))}", None)
-        return
     table = read_table(editor, name)
-    rebuild_as(editor, table._replace(clauses=[clause for clause in table.clauses if clause not in clauses]))
+    if all(clause.kind == "CHECK" and clause.name for clause in clauses):
+        script = [f"ALTER TABLE {quoted(name)} DROP CONSTRAINT {quoted(str(each.name))}" for each in clauses]
+    else:
+        script = rebuild_script(
+            editor, table._replace(clauses=[each for each in table.clauses if each not in clauses])
+        )
+    with editor.one_transaction():
+        for statement in script:
+            editor.execute(statement, None)

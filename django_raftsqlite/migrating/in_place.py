@@ -14,12 +14,14 @@ from typing import Any
 
 from django.db import IntegrityError, OperationalError
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor, _related_non_m2m_objects  # type: ignore[attr-defined]
+from django.db.backends.utils import strip_quotes
 from django.db.migrations import AddField
 from django.db.models import CheckConstraint, Value
 
 from ..sqlite.service_tables import COMPANION, DERIVED
 from ..sqlite.text import tokens
 from .declarations import without_stale
+from .stored import read_table
 from .undeclared import KEPT, Undeclared
 
 FILLED_ROWS = 1000
@@ -226,9 +228,8 @@ class InPlace:
     def _may_change_check(self, model: Any, constraint: Any, *, exists: bool) -> bool:
         if type(constraint) is not CheckConstraint or not self._may_skip_rebuild(model):
             return False
-        if self._editor.collect_sql:
-            return True
-        return (constraint.name in Undeclared(self._editor, model).constraints()) == exists
+        stored = {each.name for each in read_table(self._editor, strip_quotes(model._meta.db_table)).clauses}
+        return self._editor.collect_sql or (constraint.name in stored) == exists
 
     def _may_skip_rebuild(self, model: Any, *, without: Any = None, instead: Any = None) -> bool:
         """Return whether the table is as a rebuild would leave it, apart from the change itself.

@@ -19,7 +19,8 @@ from .stored import Table, views_of
 COPY_PREFIX = "new__"
 """What Django puts before the name of a table to name its copy."""
 
-_COPY_COUNTER = f"INSERT INTO sqlite_sequence SELECT '{COPY_PREFIX}' || name, seq FROM sqlite_sequence WHERE name = ?"
+_COPY_COUNTER = f"""INSERT INTO sqlite_sequence \
+SELECT '{COPY_PREFIX}' || ?1, seq FROM sqlite_sequence WHERE name = ?1 COLLATE NOCASE"""
 """Gives a table's counter to its copy, which would otherwise repeat the ids of deleted rows."""
 
 
@@ -70,6 +71,7 @@ class Rebuild:
             for each in self._participants:
                 stack.enter_context(each.around())
             DjangoEditor._remake_table(self, self.model, self.created, self.deleted, self.altered)  # type: ignore[attr-defined]
+            editor.deferred_sql = self.deferred_sql  # Django has run and replaced the list
             if self._steps:
                 raise self._unexpected()
 
@@ -87,12 +89,12 @@ class Rebuild:
         self.editor._change_counters(_COPY_COUNTER, self.table)
         self.editor.create_model(model)
 
-    def execute(self, sql: Any, params: Any = ()) -> None:
-        """Fill the copy, or create an index after the last step."""
+    def execute(self, sql: Any) -> None:
+        """Fill the copy, or create an index after the last step. A `%s` in their constants is no parameter."""
         if self._steps:
             self._begin("copy")
             sql = self._copying(str(sql))
-        self.editor.execute(sql, params)
+        self.editor.execute(sql, None)
 
     def delete_model(self, model: Any, handle_autom2m: bool = True) -> None:
         """Drop the old table."""
@@ -106,15 +108,6 @@ class Rebuild:
         self._begin("rename")
         self.editor.alter_db_table(model, old, new)
 
-    @property
-    def deferred_sql(self) -> Any:
-        """The editor's statements that wait for the renaming."""
-        return self.editor.deferred_sql
-
-    @deferred_sql.setter
-    def deferred_sql(self, statements: Any) -> None:
-        self.editor.deferred_sql = statements
-
     def __getattr__(self, name: str) -> Any:
         return getattr(self.editor, name)
 
@@ -126,7 +119,7 @@ class Rebuild:
             raise self._unexpected()
         _, columns, rest = split(sql)
         selected = rest.removeprefix(" SELECT ").removesuffix(f" FROM {source}")
-        more = "".join(f"{quoted(column)}, " for column in written_columns(self._added)).replace("%", "%%")
+        more = "".join(f"{quoted(column)}, " for column in written_columns(self._added))
         values = [f"{value} AS {quote(name)}" for each in self._participants for name, value in each.values().items()]
         if values:  # of two columns with one name, the outer query reads the first
             source = f"(SELECT {', '.join(values)}, * FROM {source})"
@@ -144,15 +137,8 @@ class Rebuild:
         )
 
 
-def rebuild_as(editor: Any, table: Table) -> None:
-    """Give a table these clauses and parts, without a model. It keeps its columns."""
-    with editor.one_transaction():
-        for statement in rebuild_script(editor, table):
-            editor.execute(statement, None)
-
-
 def rebuild_script(editor: Any, table: Table) -> list[str]:
-    """Return the statements of :func:`rebuild_as`."""
+    """Return the statements that give a table these clauses and parts, without a model. It keeps its columns."""
     name, copy = quoted(table.name), quoted(COPY_PREFIX + table.name)
     parts = [*dict.fromkeys([*views_of(editor, table.name), *table.parts])]
     create = f"CREATE TABLE {copy} ({joined(table.clauses)}){table.options}"
@@ -161,7 +147,7 @@ def rebuild_script(editor: Any, table: Table) -> list[str]:
         *(f"DROP {part.kind.upper()} {quoted(part.name)}" for part in reversed(parts) if part.kind != "index"),
         create,
         f"SELECT * FROM {copy} UNION ALL SELECT * FROM {name} LIMIT 0 /* fails if the table has more columns */",
-        *[_COPY_COUNTER.replace("?", editor.quote_value(table.name))] * has_keyword(create, "AUTOINCREMENT"),
+        *[_COPY_COUNTER.replace("?1", editor.quote_value(table.name))] * has_keyword(create, "AUTOINCREMENT"),
         f"INSERT INTO {copy} ({columns}) SELECT {columns} FROM {name}",
         f"DROP TABLE {name}",
         f"ALTER TABLE {copy} RENAME TO {name}",

@@ -6,7 +6,7 @@ Django's rebuild of a table drops them all. PostgreSQL never rebuilds a table, s
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from itertools import islice
 from typing import Any
@@ -17,6 +17,7 @@ from django.db.backends.utils import strip_quotes
 from ..sqlite.sql.create_table import Clause
 from ..sqlite.text import folded, has_keyword, located_tokens, names, quoted, tokens, traits, without_comments
 from .advice import inform, warn, warn_of_drop
+from .comparing.rules import spaced
 from .dropping import BY_DJANGO, drop_computed_from, drop_parts, needs
 from .rebuild import Participant
 from .stored import Part, Table, after_renaming, needing, read_table, savepoint, views_of, without_parts
@@ -31,6 +32,10 @@ SELECT 1 FROM sqlite_schema AS part JOIN sqlite_schema AS owner ON owner.name = 
 WHERE part.type = ? AND part.name = ? COLLATE NOCASE AND instr(part.sql || owner.sql, '{KEPT}')
 """
 _REBUILT = "because the table was rebuilt, and its model does not declare it"
+_FILLING = re.compile(r"DEFAULT \((?:[-+.\de]+|X?'(?:[^']|'')*')\)")
+"""The constant that a field's ``default`` has left in a large table; see :mod:`.in_place`."""
+
+Piece = Clause | Part
 
 
 class Undeclared:
@@ -40,7 +45,7 @@ class Undeclared:
         meta = model._meta
         self._editor, self._table = editor, folded(strip_quotes(meta.db_table))
         fields = [*meta.local_concrete_fields, *former]
-        self._columns = {_column(field) for field in fields}
+        self._columns = {_column(field): field for field in fields}
         self._declared = {each.name for each in (*meta.indexes, *meta.constraints)} | editor.being_removed
         self._keys = {(False, editor.quote_name(field.column)) for field in fields if field.db_index}
         columns = {name: editor.quote_name(field.column) for field in fields for name in (field.name, field.attname)}
@@ -53,59 +58,79 @@ class Undeclared:
         If the editor keeps nothing, all is named instead. ``removed`` is a field that the rebuild drops, or None.
         """
         editor, table = self._editor, self._read()
-        nothing = table._replace(clauses=[], parts=[])
-        users = needing(editor, table, _column(removed)) if removed else nothing
-        gone: list[Clause | Part] = [*filter(self._keeps, users.clauses), *users.parts]
-        kept = self._kept(table, altered, gone) if editor.keeps_undeclared else nothing
-        staying = {*map(_label, kept.clauses), *map(_label, kept.parts)}
-        lost = [each for each in self._labels(table) if each not in {*staying, *map(_label, gone)}]
+        users = needing(editor, table, _column(removed)) if removed else table._replace(clauses=[], parts=[])
+        changes = [*altered, *[(removed, None)] * bool(removed)]
+        found = [each for each in self._undeclared(table) if not any(self._settles(each, *pair) for pair in changes)]
+        gone = [each for each in found if each in (*users.clauses, *users.parts)]
+        others = [each for each in found if each not in gone]
+        kept = self._kept(table, others, altered) if editor.keeps_undeclared else {}
+        parts = [each for each in kept.values() if isinstance(each, Part)]
+        lost = self._labels(each for each in others if each not in kept)
         filled = [name for kind, name in lost if kind == "column" and _has_values(editor, self._table, name)]
         for name in filled:
             warn(
                 f"Dropping the column {name} of {self._table} with its values, because the table must be rebuilt, "
                 "and its model does not declare it. To keep such a column, leave its field in the migrations."
             )
-        with without_parts(editor, [part for part in kept.parts if part.table != self._table]):
-            yield _as_kept(kept.clauses)  # SQLite renames no table while a trigger names a missing one
-        present = {_label(part) for part in read_table(editor, self._table).parts} if kept.parts else set()
-        for part in kept.parts:
+        # SQLite renames no table while a trigger names a missing one.
+        with without_parts(editor, [part for part in parts if part.table != self._table]):
+            yield _as_kept([each for each in kept.values() if isinstance(each, Clause)])
+        present = {_label(part) for part in read_table(editor, self._table).parts} if parts else set()
+        for part in parts:
             if _label(part) not in present:
                 editor.execute(_marked(part.sql), None)
-        self.name_as_kept([each for each in self._labels(table) if each in staying])
+        self.name_as_kept(kept)
         for each in gone:
             warn_of_drop(*_label(each), self._table, needs(removed.column))
         for kind, name in lost:
             if kind != "column" or name not in filled:
                 warn_of_drop(kind, name, self._table, _REBUILT)
 
-    def _kept(self, table: Table, altered: Sequence[tuple[Any, Any]], gone: Sequence[Clause | Part]) -> Table:
-        """Return what outlives a rebuild, with the new names of the altered columns."""
+    def _kept(self, table: Table, found: Sequence[Piece], altered: Sequence[tuple[Any, Any]]) -> dict[Piece, Piece]:
+        """Return each piece that outlives a rebuild, and its form with the new names of the altered columns."""
         changed = {_column(old): strip_quotes(new.column) for old, new in altered if old.column != new.column}
         renamed = after_renaming(self._editor, table, changed)
-        pairs = zip(table.clauses, renamed.clauses, strict=True)
-        clauses = [new for old, new in pairs if self._keeps(old) and old not in gone]
-        parts = [part for part in renamed.parts if part not in gone]
-        return table._replace(
-            clauses=[each for each in clauses if not any(_ends(each, *pair) for pair in altered)],
-            parts=[each for each in parts if not any(_ends(each, *pair) for pair in altered)],
-        )
+        columns = {old: folded(new) for old, new in changed.items()}
+        clauses = [each._replace(column=columns.get(each.column or "", each.column)) for each in renamed.clauses]
+        pairs = zip((*table.clauses, *table.parts), (*clauses, *renamed.parts), strict=True)
+        return {old: new for old, new in pairs if old in found and not any(_ends(new, *pair) for pair in altered)}
+
+    def _undeclared(self, table: Table) -> list[Piece]:
+        return [*filter(self._keeps, table.clauses), *table.parts]
 
     def _keeps(self, clause: Clause) -> bool:
         """Return whether a clause is none of the model's business."""
-        if clause.column is not None:
-            return clause.column not in self._columns
-        if clause.kind == "FOREIGN":  # the model says what its own columns refer to
-            return not self._columns.issuperset(clause.keys)
+        if clause.column is not None and clause.column not in self._columns:
+            return True
+        if clause.kind == "PRIMARY" or clause.name in self._declared:
+            return False
+        if clause.column is not None or (clause.kind == "FOREIGN" and len(clause.keys) == 1):
+            return clause.keys[0] not in self._columns or self._adds_to(self._columns[clause.keys[0]], clause)
         if _is_plain_unique(clause) and clause.name is None:  # how an old Django wrote unique_together
             return (True, ", ".join(map(quoted, clause.keys))) not in self._keys
-        return clause.kind != "PRIMARY" and clause.name not in self._declared
+        return True
 
-    def _labels(self, table: Table) -> list[tuple[str, str]]:
-        """Return the kind and name of each undeclared column, named constraint, index and trigger."""
-        columns = [("column", name) for name in table.columns if name not in self._columns]
-        constraints = [("constraint", each.name) for each in table.clauses if each.name]
-        parts = [_label(part) for part in table.parts if part.table == self._table]
-        return columns + [each for each in constraints if each[1] not in self._declared] + parts
+    def _adds_to(self, field: Any, clause: Clause) -> bool:
+        """Return whether a clause of a field's column has a default or a rule that the field lacks."""
+        if clause.parent:
+            acts = field.remote_field and hasattr(field.remote_field.on_delete, "as_sql")  # such as DB_CASCADE
+            return not _is_key(field) or (has_keyword(clause.sql, "ON") and not acts)
+        own = spaced("{type} CHECK ({check})".format_map(field.db_parameters(self._editor.connection)))
+        if spaced(clause.sql.removesuffix(" NULL") if clause.kind == "CHECK" else clause.sql) in own:
+            return False
+        is_default = not field.has_db_default() and not _FILLING.fullmatch(clause.sql)
+        adds = {"CHECK": True, "NOT": field.null, "UNIQUE": not field.unique, "DEFAULT": is_default}
+        return bool(adds.get(clause.kind))
+
+    def _settles(self, each: Piece, old: Any, new: Any) -> bool:
+        """Return whether a column's clause becomes the business of the ``new`` field, or goes with the column."""
+        return isinstance(each, Clause) and each.column == _column(old) and not (new and self._adds_to(new, each))
+
+    def _labels(self, found: Iterable[Piece]) -> list[tuple[str, str]]:
+        """Return the kind and name of the table's own pieces. An undeclared column stands for its unnamed clauses."""
+        own = [each for each in found if isinstance(each, Clause) or each.table == self._table]
+        hidden = [each for each in own if isinstance(each, Clause) and each.column not in {None, *self._columns}]
+        return [_label(each) for each in own if each not in hidden or each.name or each.kind == "COLUMN"]
 
     def views(self, leaving: Collection[str]) -> list[Part]:
         """Return the views and their triggers, if a rebuild must remove them for a moment.
@@ -131,19 +156,10 @@ class Undeclared:
             return nullcontext()
         return _replacing_column(self._editor, self._table, _column(field))
 
-    def name_as_kept(self, labels: Sequence[tuple[str, str]] | None = None) -> None:
-        """Name these parts, or all undeclared ones, since a later migration may add them under other names."""
-        for kind, name in self._labels(self._read()) if labels is None else labels:
+    def name_as_kept(self, kept: Iterable[Piece] | None = None) -> None:
+        """Name these pieces, or all undeclared ones, since a later migration may add them under other names."""
+        for kind, name in self._labels(self._undeclared(self._read()) if kept is None else kept):
             inform(f"Kept the {kind} {name} of {self._table}.")
-
-    def constraints(self) -> list[str]:
-        """Return the names of all constraints in the table's definition."""
-        return [clause.name for clause in self._read().clauses if clause.name]
-
-    def exist(self) -> bool:
-        """Return whether the table has anything that its model does not declare."""
-        table = self._read()
-        return bool(table.parts or self._labels(table))
 
     def _read(self) -> Table:
         """Return the table's whole definition, with the undeclared indexes and the triggers that name the table."""
@@ -184,21 +200,26 @@ def _column(field: Any) -> str:
     return folded(strip_quotes(field.column))
 
 
-def _label(each: Clause | Part) -> tuple[str, str]:
+def _label(each: Piece) -> tuple[str, str]:
     if isinstance(each, Part):
         return each.kind, each.name
-    return ("column", str(each.column)) if each.kind == "COLUMN" else ("constraint", each.name or each.sql)
+    text = f"{each.sql} on {each.column}" if each.column else each.sql
+    return ("column", str(each.column)) if each.kind == "COLUMN" else ("constraint", each.name or text)
+
+
+def _is_key(field: Any) -> bool:
+    return bool(field.remote_field and field.db_constraint)
 
 
 def _is_plain_unique(clause: Clause) -> bool:
     return clause.kind == "UNIQUE" and not any(has_keyword(clause.sql, each) for each in ("COLLATE", "ASC", "DESC"))
 
 
-def _ends(each: Clause | Part, old: Any, new: Any) -> bool:
-    """Return whether a field gives up an index of this kind. On PostgreSQL, Django then drops it under any name."""
+def _ends(each: Piece, old: Any, new: Any) -> bool:
+    """Return whether Django drops such an index or foreign key on PostgreSQL, where it does so under any name."""
     if isinstance(each, Clause):
-        is_key = each.column is None and _is_plain_unique(each)
-        return is_key and old.unique > new.unique and each.keys == [_column(new)]
+        given_up = _is_key(old) if each.parent else _is_plain_unique(each) and old.unique > new.unique
+        return given_up and each.keys == [_column(new)]
     given_up = old.unique > new.unique if each.sql.startswith("CREATE UNIQUE") else old.db_index > new.db_index
     ending = [folded(token.name) for token in tokens(each.sql)][-4:]
     return bool(given_up) and ending == [each.table, "(", _column(new), ")"]

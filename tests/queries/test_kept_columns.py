@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -16,7 +17,7 @@ from django.test.utils import CaptureQueriesContext
 
 from django_raftsqlite.migrating.in_place import FILLED_ROWS
 
-from .databases import Databases, as_default
+from .databases import Databases, answer_of, as_default
 from .migrating import TRIGGER, WIDEN, applied, columns_now, in_state, sql, tables, text
 
 REBUILD = ops.AddField("Row", "added", models.DateTimeField(db_default=Now()))
@@ -147,3 +148,67 @@ def test_unique_together_in_the_form_of_an_old_django_can_be_removed_after_a_reb
     declared = in_state(ops.AlterUniqueTogether("Row", {("code", "note")}))
     applied(state, declared, REBUILD, ops.AlterUniqueTogether("Row", set()))
     sql("INSERT INTO queries_row (code, note, log_id) VALUES ('a', 'a', 1), ('a', 'a', 1)")
+
+
+def number(**options: Any) -> Any:
+    return models.IntegerField(null=True, **options)
+
+
+def key(**options: Any) -> Any:
+    return models.ForeignKey("Log", models.DO_NOTHING, null=True, related_name="+", **{"db_column": "n"} | options)
+
+
+@pytest.mark.parametrize(
+    ("definition", "field", "altered"),
+    [
+        ("integer DEFAULT 2 NOT NULL CHECK (n <> 1)", number(), number(db_column="m")),
+        ("integer DEFAULT (abs(-2)) CONSTRAINT few CHECK (n < log_id + 1)", number(), number(db_default=1)),
+        ('integer CHECK ("n" >= 0) NULL', models.PositiveIntegerField(null=True), number()),
+        ("integer REFERENCES queries_log (id) ON DELETE CASCADE", key(db_constraint=False), number(db_column="n")),
+        ("integer REFERENCES queries_log (id) ON DELETE CASCADE", key(), key(db_constraint=False)),
+        ("integer UNIQUE", number(), number(db_column="m")),
+        ("integer, FOREIGN KEY (n) REFERENCES queries_log (id) ON DELETE SET NULL", key(), key(db_column="m")),
+    ],
+)
+def test_what_raw_sql_has_given_a_declared_column_outlives_a_rebuild(
+    databases: Databases, definition: str, field: Any, altered: Any
+) -> None:
+    def behaviour(column: str) -> Any:
+        sql("INSERT INTO queries_log (id) VALUES (2)")
+        rows = [f"{column}, id, log_id, code) VALUES ({each}," for each in ("NULL", -1, 1, 1, 2, 9)]
+        for place, row in enumerate([*rows, "id, log_id, code) VALUES ("]):
+            with suppress(IntegrityError):
+                sql(f"INSERT INTO queries_row ({row} {place}, 1, 'a')")
+        deleted = answer_of(lambda: sql("DELETE FROM queries_log WHERE id = 2")).text
+        rows = sql(f"SELECT id, {column} FROM queries_row ORDER BY id")
+        sql("DELETE FROM queries_row")
+        sql("DELETE FROM queries_log WHERE id = 2")
+        return deleted, rows
+
+    def run() -> Any:
+        with tables() as first:
+            sql("DROP TABLE queries_row")
+            sql(
+                f"CREATE TABLE queries_row (id integer PRIMARY KEY, note text, code text, log_id int, n {definition})"
+            )
+            state = applied(first, in_state(ops.AddField("Row", "n", field)), REBUILD)
+            before = behaviour("n")
+            state = applied(state, ops.AlterField("Row", "n", altered), ops.RemoveField("Row", "added"), REBUILD)
+            after = behaviour(altered.db_column or "n")
+            applied(state, ops.RemoveField("Row", "n"), ops.AlterField("Row", "code", text(9, unique=True)))
+            return before, after, columns_now()
+
+    assert databases.same(run).error is None
+
+
+def test_a_rebuild_names_only_those_clauses_of_a_column_that_raw_sql_wrote(state: ProjectState, caplog: Any) -> None:
+    caplog.set_level("INFO", "django_raftsqlite.migrations")
+    sql(f"INSERT INTO queries_row (code, log_id) SELECT 'z', 1 FROM json_each('{[0] * FILLED_ROWS}')")
+    applied(
+        state,
+        ops.AddField("Row", "filled", models.JSONField(default="(a)")),
+        ops.AddField("Row", "positive", models.PositiveIntegerField(null=True, db_default=1)),
+        ops.RunSQL("ALTER TABLE queries_row ADD n integer DEFAULT 2", None, [ops.AddField("Row", "n", number())]),
+        REBUILD,
+    )
+    assert caplog.messages == ["Kept the constraint DEFAULT 2 on n of queries_row."]

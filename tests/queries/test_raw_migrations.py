@@ -219,3 +219,45 @@ def test_a_rebuild_by_unknown_steps_fails_and_changes_nothing(state: ProjectStat
 def test_an_unknown_collation_is_named_whatever_its_name(state: ProjectState) -> None:
     with pytest.raises(DatabaseError, match=r"collation.*sv_SE\.utf8"):
         applied(state, ops.AlterField("Row", "code", text(9, db_collation="sv_SE.utf8")))
+
+
+def test_a_rebuild_leaves_percent_signs_as_they_are(databases: Databases) -> None:
+    def run() -> Any:
+        with tables() as state:
+            sql("INSERT INTO queries_row (code, log_id) VALUES ('%s', 1)")
+            unique = models.UniqueConstraint(fields=["code"], condition=models.Q(code="%s"), name="one_code")
+            filled = ops.AlterField("Row", "note", models.TextField(default="Dear %s, 5%% off"))
+            applied(state, ops.AddConstraint("Row", unique), filled)
+            with pytest.raises(IntegrityError):
+                sql("INSERT INTO queries_row (code, note, log_id) VALUES ('%s', '', 1)")
+            return sql("SELECT note FROM queries_row")
+
+    assert databases.same(run).value == [["Dear %s, 5%% off"]]
+
+
+def test_no_id_comes_again_after_a_table_has_got_another_name(state: ProjectState) -> None:
+    state = applied(state, ops.AddField("Row", "seen", models.ManyToManyField("Log", related_name="+")))
+    sql("INSERT INTO queries_row_seen VALUES (7, 1, 1)")
+    sql("DELETE FROM queries_row_seen")
+    sql("DELETE FROM queries_row")
+    state = applied(state, ops.RenameField("Row", "seen", "read"))
+    try:
+        applied(state, ops.AlterModelTable("Row", "Queries_Row"), WIDEN)
+        assert sql("INSERT INTO queries_row (code, log_id) VALUES ('a', 1) RETURNING id") == [(3,)]
+        assert sql("INSERT INTO queries_row_read (row_id, log_id) VALUES (3, 1) RETURNING id") == [(8,)]
+    finally:
+        sql("DROP TABLE queries_row_read")
+
+
+def test_a_deleted_model_takes_its_views_along(state: ProjectState, caplog: pytest.LogCaptureFixture) -> None:
+    state = applied(state, ops.CreateModel("Old", [("id", models.AutoField(primary_key=True))]))
+    sql("CREATE VIEW olds AS SELECT id FROM queries_old")
+    sql("CREATE VIEW last_old AS SELECT max(id) FROM olds")
+    sql("CREATE VIEW namesake AS SELECT 1 AS queries_old")
+    try:
+        applied(state, ops.DeleteModel("Old"), WIDEN)
+        assert [each.split()[3] for each in caplog.messages if "removed table" in each] == ["olds", "last_old"]
+        assert sql("SELECT * FROM namesake") == [(1,)]
+    finally:
+        for view in ("namesake", "last_old", "olds"):
+            sql(f"DROP VIEW IF EXISTS {view}")

@@ -12,7 +12,7 @@ from django.db.migrations import AddField, AlterUniqueTogether, RemoveConstraint
 from django.db.migrations.operations.fields import FieldOperation
 
 from ...sqlite.text import folded
-from .rules import Rule, words_of
+from .rules import Rule, spaced
 
 _NAMED = re.compile(
     r" (drop )?(?:index|(?<!validate )constraint) (?:concurrently )?(?:if (?:not )?exists )?"
@@ -40,7 +40,7 @@ class History:
 
     def has_written(self, rule: Rule) -> bool:
         """Return whether a stored rule is what a migration's own SQL has asked for."""
-        text = _spaced(rule.text)
+        text = spaced(rule.text)
         return any(text in each for each in ([self.created.get(rule.name, "")] if rule.name else self._texts))
 
     def _read(self, operations: Iterable[Any], *, only_state: bool = False) -> None:
@@ -58,7 +58,7 @@ class History:
             code = [*_strings(getattr(operation, "code", None))]
             for sql in _strings([getattr(operation, "sql", None), code]):
                 if re.search(r"(?i)\b(?:index|table)\b", sql):
-                    self._read_sql(_spaced(f"{sql}\n;"), code)
+                    self._read_sql(spaced(f"{sql}\n;"), code)
 
     def _note_change(self, model: str, name: str) -> None:
         self.causes[f"{self._migration.app_label}.{model.lower()}", folded(name)] = str(self._migration)
@@ -80,10 +80,6 @@ class History:
             self.dropped.add(name)
         elif sql is not None:
             self.created[name] = sql
-
-
-def _spaced(sql: str) -> str:
-    return f" {' '.join(words_of(sql))} "
 
 
 def _strings(value: Any) -> Iterator[str]:

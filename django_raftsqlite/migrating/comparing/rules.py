@@ -72,6 +72,11 @@ def words_of(sql: str) -> list[str]:
     return [each.text if each.kind == "string" else folded(each.name) for each in tokens(sql)]
 
 
+def spaced(sql: str) -> str:
+    """Return those words as one text, in which another can be searched."""
+    return f" {' '.join(words_of(sql))} "
+
+
 def _meaning(sql: str) -> str:
     # The values of IN may come from a set, whose order differs between processes.
     text = re.sub(

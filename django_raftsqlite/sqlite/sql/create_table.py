@@ -116,10 +116,11 @@ def _clauses(definition: str) -> Iterator[Clause]:
 
 def joined(clauses: Sequence[Clause]) -> str:
     """Return what stands between the parentheses of a `CREATE TABLE` with these clauses."""
-    ordered = sorted(clauses, key=lambda clause: clause.column is None)
-    return "".join(f"{', ' if each.kind == 'COLUMN' or each.column is None else ' '}{each.sql}" for each in ordered)[
-        2:
-    ]
+    columns: dict[str, list[str]] = {}
+    for each in clauses:
+        if each.column is not None:
+            columns.setdefault(each.column, []).append(each.sql)
+    return ", ".join([*map(" ".join, columns.values()), *(each.sql for each in clauses if each.column is None)])
 
 
 def written_columns(clauses: Sequence[Clause]) -> list[str]:
