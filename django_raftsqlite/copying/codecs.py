@@ -8,10 +8,12 @@ from collections.abc import Callable
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from decimal import MAX_PREC, Context, Decimal
 from functools import partial
+from ipaddress import IPv6Address
 from typing import Any, NamedTuple
 from uuid import UUID
 
 from ..postgresql.containers import element_type, is_array, is_json
+from ..postgresql.expressions.wide_decimals import shortened
 from ..postgresql.functions import arrays, decimals
 from ..postgresql.functions import json as jsonb
 
@@ -141,6 +143,7 @@ _CODECS = {
     "time": Codec(time.fromisoformat, str),
     "interval": Codec(_read_interval, lambda value: value // _MICROSECOND, repr),
     "text": Codec(lambda value: value if isinstance(value, str | bytes) else str(value)),
+    "inet": Codec(lambda text: str(IPv6Address(text)) if re.fullmatch(r"::[\d.]+", str(text)) else text),
     "uuid": Codec(lambda text: UUID(str(text)).hex),
     "jsonb": Codec(None, _store_json, lambda text: [_JSON.decode(text)]),  # the list tells JSON's null from NULL
 }
@@ -163,16 +166,10 @@ def codec_of(field: Any, connection: Any) -> Codec | None:
         )
     if is_json(field):
         codec = codec_for("jsonb", None)
-        store: Convert = jsonb.canonical
-    elif field.get_internal_type() == "DecimalField" and field.decimal_places is not None:
-        codec = codec_for(f"numeric({field.max_digits},{field.decimal_places})", None)
-        store = partial(_store_rounded, field.decimal_places)
-    else:
+        return codec._replace(to_sqlite=jsonb.canonical) if is_compatible(connection) else codec
+    if field.get_internal_type() != "DecimalField" or (places := field.decimal_places) is None:
         return None
-    return codec._replace(to_sqlite=store) if is_compatible(connection) else codec
-
-
-def _store_rounded(places: int, value: Decimal) -> float:
-    if not value.is_finite():
-        raise ValueError("SQLite has no such decimal")
-    return decimals.to_sqlite(SQLITE_DIGITS.plus(decimals.rounded(value, places)))
+    if not is_compatible(connection):
+        return codec_for(f"numeric({field.max_digits},{places})", None)
+    read = partial(decimals.from_sqlite, places=places)  # raw SQL may have stored more places
+    return Codec(read, lambda value: decimals.to_sqlite(shortened(field, value)), _ALL_DIGITS.normalize)

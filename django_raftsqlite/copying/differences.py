@@ -30,9 +30,16 @@ _UNIQUE = """
 SELECT i.name, c.name FROM pragma_index_list(?) i, pragma_index_info(i.name) c WHERE "unique" AND NOT partial
 """
 _TRIGGERS = "SELECT tgname FROM pg_trigger WHERE tgrelid = to_regclass(quote_ident(%s)) AND NOT tgisinternal"
-_CHECKS_AND_EXCLUSIONS = """
-SELECT conname FROM pg_constraint WHERE conrelid = to_regclass(quote_ident(%s)) AND contype IN ('c', 'x')
+_RULES = """
+SELECT name, kind, ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = owner AND attnum = ANY(keys)), sql
+FROM (
+    SELECT conrelid, conname, contype::text, conkey, pg_get_constraintdef(oid) FROM pg_constraint
+    UNION ALL SELECT indrelid, relname, 'unique', indkey::int2[], '' FROM pg_index JOIN pg_class ON oid = indexrelid
+    WHERE indisunique AND NOT indisprimary
+) rules(owner, name, kind, keys, sql)
+WHERE owner = to_regclass(quote_ident(%s)) AND kind IN ('c', 'x', 'f', 'unique') ORDER BY 1
 """
+"""A table's checks, exclusions, foreign keys and unique indexes, each with its columns."""
 _COLLATED = """
 SELECT attname FROM pg_attribute JOIN pg_type t ON t.oid = atttypid JOIN pg_collation c ON c.oid = attcollation
 WHERE attrelid = to_regclass(quote_ident(%s)) AND (typname = 'citext' OR collname !~* '^(default|c|posix|c.utf-?8)$')
@@ -151,11 +158,15 @@ def _lost_rules(old: Table, new: Table) -> Iterator[tuple[str, str]]:
     for index, column in new.engine.run(_UNIQUE, new.name):
         unique.setdefault(index, set()).add(column)
     checked = [{each.column} for each in old.fields if each and each.db_check(connections[old.engine.alias])]
-    for name, each in _constraints(old).items():
+    keys = new.engine.run('SELECT "from", on_delete FROM pragma_foreign_key_list(?)', new.name)
+    for name, kind, columns, sql in old.engine.run(_RULES, old.name):
         # Each backend has its own names for the constraints that belong to fields.
-        alike = list(unique.values()) if each["unique"] else checked if re.search(r"_check\d*$", name) else []
+        alike = list(unique.values()) if kind == "unique" else checked if re.search(r"_check\d*$", name) else []
+        if kind == "f":
+            actions = re.findall("ON DELETE (CASCADE|SET NULL|SET DEFAULT)", sql)
+            alike = [{column} for column, action in keys if actions in ([], [action])]
         spelled = re.escape(name) + (r"\b" if len(name) < POSTGRESQL_NAME_LENGTH else "")
-        if set(each["columns"]) not in alike and not re.search(rf'(?:CONSTRAINT|UNIQUE INDEX) "?{spelled}', schema):
+        if set(columns) not in alike and not re.search(rf'(?:CONSTRAINT|UNIQUE INDEX) "?{spelled}', schema):
             yield f"{target} does not enforce these constraints", f"{name} of {label}"
     kept = {name for (name,) in new.engine.run("SELECT name FROM sqlite_master WHERE type = 'trigger'")}
     for (name,) in old.engine.run(_TRIGGERS, old.name):
@@ -171,17 +182,6 @@ def _keeps_collation(field: Any, alias: str) -> bool:
 
     name = getattr(field, "db_collation", None)
     return bool(name and is_compatible(connections[alias]) and meaning_of(name, connections[alias]))
-
-
-def _constraints(table: Table) -> dict[str, Any]:
-    """Return a table's unique, check and exclusion constraints, as Django's introspection describes them."""
-    connection = connections[table.engine.alias]
-    with connection.cursor() as cursor:
-        found = connection.introspection.get_constraints(cursor, table.name)
-    rules = {name for (name,) in table.engine.run(_CHECKS_AND_EXCLUSIONS, table.name)}
-    return {
-        name: each for name, each in found.items() if name in rules or (each["unique"] and not each["primary_key"])
-    }
 
 
 def _other_answers(table: Table) -> Iterator[tuple[str, str]]:

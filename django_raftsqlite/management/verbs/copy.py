@@ -29,6 +29,7 @@ from django.db.migrations.loader import MigrationLoader
 from ...backups.restoring import RestoreFailed, catch_up, from_fetched
 from ...backups.taking import keep_reserve
 from ...configuration.setups import with_setups
+from ...copying.codecs import is_compatible
 from ...copying.copy import Copy
 from ...copying.differences import differences
 from ...copying.engines import CopyFailed, Engine, Postgresql, Sqlite
@@ -41,6 +42,7 @@ from ..arguments import Verbs, add_settings
 from ..backup.backups import Replacement, add_replacing, backup_errors, confirm, progress_for, replace_contents
 from ..context import Context
 from ..planner import update_statistics
+from . import compatibility
 
 
 def add(verbs: Verbs) -> None:
@@ -79,10 +81,12 @@ def run(context: Context) -> None:
         raise CommandError(f"the copy failed, and can be run again: {error}") from error
     for note in (each for each in copy.notes if each not in told):
         context.warn(note)
-    if getattr(new, "compatibility", None) == "postgresql":
+    if is_compatible(new):
         from ...postgresql.inverted.commands import finish_builds  # noqa: PLC0415 - only for this setting
 
         with _own_connection(target.alias) as connection:
+            if old.vendor == "sqlite" and not is_compatible(old):
+                compatibility.run(target)  # nothing has checked these values' lengths, ranges and spelling
             finish_builds(connection, progress_for(target))
     if target.alias in aliases():
         update_statistics(target)
