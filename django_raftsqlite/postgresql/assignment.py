@@ -7,6 +7,7 @@ switching the setting on rebuilds no table for it.
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Iterable
 from decimal import Decimal
 from typing import Any
@@ -29,8 +30,8 @@ from .translations import Sql
 
 def _length(field: Any, connection: Any) -> int | None:
     """Return the length of a `varchar` column. A field's class may declare a length, and yet use another type."""
-    length = None if field.max_length is None else int(field.max_length)
-    return length if length is not None and field.db_type(connection) == f"varchar({length})" else None
+    found = re.fullmatch(r"varchar\((\d+)\)", field.db_type(connection) or "")
+    return int(found[1]) if found else None
 
 
 def _target(field: Any) -> types.Type:
@@ -60,8 +61,8 @@ def assigned(field: Any, value: Any, connection: Any) -> Any:
 
 def _fitted(column: Any, value: Any, connection: Any) -> Any:
     if isinstance(value, str):
-        too_long = column.max_length is not None and len(value) > int(column.max_length)
-        if too_long and (length := _length(column, connection)):
+        fits = type(column) in types.SIMPLE_FIELDS and len(value) <= int(column.max_length or len(value))
+        if not fits and (length := _length(column, connection)):
             return cast_functions.limited(value, length)
     elif isinstance(value, int) and (bits := _target(column).bits):
         return in_range(value, bits)

@@ -32,7 +32,7 @@ from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
 from tests.support.seeds import choose_seed
 
 from .cases import FAILURE, Runner
-from .databases import Databases, as_default, running_databases
+from .databases import Databases, answer_of, as_default, running_databases
 from .declared import attempt, model_of
 
 MIGRATION = """
@@ -226,6 +226,23 @@ def test_keys_keep_the_order_of_code_points(databases: Databases) -> None:
 
     seen = databases.answers(answers, tag, use)[1].value
     assert seen == [["B", "a", "c"], ["a", "c"], "B", ["B", "a", "c"], ["a", "B", "c"]]
+
+
+class CodeField(models.Field):
+    def db_type(self, connection: Any) -> str:
+        return "varchar(3)"
+
+
+def test_a_field_that_only_names_a_type_of_text_has_the_order_and_length_of_that_type(databases: Databases) -> None:
+    model = model_of({"code": CodeField()})
+
+    def answers() -> Any:
+        model.objects.bulk_create(model(code=each) for each in "bAZ")
+        codes = model.objects.values_list("code", flat=True).order_by("code")
+        too_long = answer_of(lambda: model.objects.create(code="long").code).text
+        return codes, codes.filter(code__lt="c"), codes.aggregate(x=Min("code", filter=Q(id__in=[1, 3]))), too_long
+
+    assert databases.same(answers, model).value[0] == ["A", "b", "Z"]
 
 
 def test_a_check_constraint_and_its_validation_keep_the_order_of_code_points(databases: Databases) -> None:

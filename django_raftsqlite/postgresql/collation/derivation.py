@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from operator import itemgetter
 from types import NoneType
@@ -23,6 +24,7 @@ from .names import BINARY, meaning_of
 _KEY, _DEFAULT, _DECLARED, _EXPLICIT, _APPLIED = range(5)
 """The ranks of the reasons for a collation. The highest decides."""
 _OURS: Final = (EN_US, ICU, CASELESS)
+_TEXT_TYPES: Final = r"(?i)text|(var)?char(\(\d+\))?"
 
 
 class Collated(Rewritten):
@@ -36,6 +38,12 @@ def is_text(node: Any) -> bool:
     if (field := types.declared_field(node)) is None and isinstance(node, Func):  # a CharField beside a TextField
         return any(map(is_text, node.source_expressions))
     return types.type_of_field(field) == types.TEXT
+
+
+def _declares_text(node: Any, connection: Any) -> bool:
+    """Return whether a project's own class of field gives an expression a type of text."""
+    field = types.declared_field(node) if types.type_of(node) == types.OTHER else None
+    return isinstance(field, Field) and bool(re.fullmatch(_TEXT_TYPES, field.db_type(connection) or ""))
 
 
 def _is_untyped(node: Any) -> bool:
@@ -56,10 +64,10 @@ def _reads_or_writes(query: Any) -> bool:
 
 def collation_of(compiler: Any, *operands: Any) -> str | None:
     """Return the order of ours in which a statement compares some texts, or None to leave them to SQLite."""
-    texts = [each for each in operands if is_text(each)]
+    texts = [each for each in operands if is_text(each) or _declares_text(each, compiler.connection)]
     if not texts or not _reads_or_writes(compiler.query):
         return None
-    if len(texts) < len(operands) and not all(is_text(each) or _is_untyped(each) for each in operands):
+    if len(texts) < len(operands) and not all(each in texts or _is_untyped(each) for each in operands):
         return None
     _, name = _strongest(_reason(each, compiler.connection, True) for each in texts) or (_DEFAULT, "default")
     name = default_collation(compiler) if name == "default" else name
