@@ -12,9 +12,8 @@ from django.db import Error, connections, models, router
 
 from ..configuration import Configuration
 from ..consistency import reads
-from ..postgresql.clock_uses import clock_faults
 from ..postgresql.collation.editor import findings
-from ..postgresql.constraints import DEFERRABLE_HINT, deferrable_faults
+from ..postgresql.constraints import DEFERRABLE_HINT, clock_faults, deferrable_faults
 from ..postgresql.expressions.now import FRACTION, now_sql
 from ..postgresql.functions.decimals import STORED_DIGITS
 from ..postgresql.marker import look_up, stored_compatibility

@@ -1,7 +1,7 @@
 """PostgreSQL's answers to ORM calls, for an alias with ``OPTIONS["compatibility"] = "postgresql"``.
 
 Everything happens where Django writes SQL. Such an alias has its own features, operations, schema editor and
-compilers, so other aliases are unaffected. ``library_compilers`` extends these compilers to a library's own.
+compilers, so other aliases are unaffected. A library's own compiler gets the translations too.
 
 - ``functions`` holds the SQL functions that the translated SQL calls. Every node registers them.
 - ``translations`` is the table that maps a class of expression or lookup to the function that writes its SQL.
@@ -12,7 +12,7 @@ compilers, so other aliases are unaffected. ``library_compilers`` extends these 
 - ``index_terms``, ``grouping`` and ``semi_joins`` choose the forms of a query for which SQLite uses an index.
 - ``shortcuts`` names those forms and can switch them off. ``choosing`` keeps them only where ``probing`` shows that
   they are cheap.
-- ``constraints``, ``clock_uses`` and ``columns`` are parts of the schema editor.
+- ``constraints`` and ``columns`` are parts of the schema editor.
 - ``inverted`` builds and uses the indexes that stand for GIN and GiST.
 - ``collation`` gives text the order of a locale, and builds the indexes for it.
 - ``switching`` makes an existing database agree with the setting, and ``marker`` tells whether it does.

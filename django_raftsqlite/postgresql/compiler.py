@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import cache, lru_cache, wraps
 from typing import Any
 
 from django.core.exceptions import EmptyResultSet, FullResultSet
@@ -364,3 +365,33 @@ class SQLDeleteCompiler(_Writing, django_compiler.SQLDeleteCompiler):
         with self.connection.wrap_database_errors:
             sql, params = super().as_sql()
             return sql, bound(params)
+
+
+@lru_cache(maxsize=256)
+def _translating(theirs: type) -> type:
+    """Return a compiler class in which our methods stand between a library's and Django's."""
+    classes = (SQLInsertCompiler, SQLUpdateCompiler, SQLDeleteCompiler, SQLAggregateCompiler, SQLCompiler)
+    ours = next(each for each in classes if issubclass(theirs, getattr(django_compiler, each.__name__)))
+    if issubclass(ours, theirs):
+        return ours
+    return type(theirs.__name__, (theirs, ours), {"__module__": theirs.__module__})
+
+
+@cache
+def extend_to_libraries() -> None:
+    """Make every compiler translate that is created for an alias with the setting. Others keep their class.
+
+    This is the one hook in Django's classes. A library such as django-tree-queries derives its compiler from
+    Django's, and never asks the backend for one.
+    """
+    original = django_compiler.SQLCompiler.__init__
+
+    @wraps(original)
+    def initialize(self: Any, *args: Any, **kwargs: Any) -> None:
+        original(self, *args, **kwargs)
+        operations = getattr(self.connection, "ops", None)  # some libraries pass no connection
+        has_setting = getattr(operations, "compiler_module", None) == __name__
+        if has_setting and not isinstance(self, Translating):
+            self.__class__ = _translating(self.__class__)
+
+    django_compiler.SQLCompiler.__init__ = initialize  # type: ignore[method-assign]

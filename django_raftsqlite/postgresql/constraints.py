@@ -1,7 +1,8 @@
-"""The unique constraints that SQLite cannot declare: those with ``nulls_distinct=False``, and deferrable ones.
+"""What SQLite cannot declare: ``nulls_distinct=False``, deferrable constraints, and uses of the present time.
 
 A unique index takes each NULL for another value. So the index of ``nulls_distinct=False`` replaces NULL by a value
-that the column cannot hold, and an upsert names the same expressions.
+that the column cannot hold, and an upsert names the same expressions. The others are refused. SQLite would accept
+the time in a constraint, an index or a generated column, and then fail each write.
 """
 
 from __future__ import annotations
@@ -10,11 +11,15 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 import django
+from django.apps import apps
 from django.db import NotSupportedError
 from django.db.backends.ddl_references import Columns
-from django.db.models import Func, UniqueConstraint
+from django.db.models import Field, Func, Index, UniqueConstraint
 from django.db.models.expressions import ExpressionList
 from django.db.models.indexes import IndexExpression
+
+from ..migrating.rebuild import COPY_PREFIX
+from .expressions.now import reads_clock
 
 DEFERRABLE_HINT = (
     "Remove deferrable= from the model, and from the migration that adds the constraint. To swap two values, first "
@@ -84,3 +89,44 @@ def with_conflict_target(sql: str, inserted: list[Any], columns: list[str], conn
                     )
                 return f"{before}({target}){after}"
     return sql
+
+
+# ---- the present time
+
+
+def _parts(model: Any) -> list[Any]:
+    return [*model._meta.constraints, *model._meta.indexes, *model._meta.local_fields]
+
+
+def _uses_clock(part: Any) -> bool:
+    return reads_clock([getattr(part, name, None) for name in ("condition", "expression", "expressions")])
+
+
+def _fault(model: Any, part: Any) -> str:
+    kind = "column" if isinstance(part, Field) else "index" if isinstance(part, Index) else "constraint"
+    table = model._meta.db_table.removeprefix(COPY_PREFIX)
+    return (
+        f"The {kind} {part.name} of {table} uses the present time, which SQLite "
+        "allows only in queries and defaults. Remove it from the model, and run makemigrations. A validator can "
+        "check new values instead."
+    )
+
+
+def clock_faults(model: Any) -> Iterator[str]:
+    """Yield a sentence for each part of a model that uses the time."""
+    return (_fault(model, each) for each in _parts(model) if _uses_clock(each))
+
+
+def _is_removed_later(model: Any, part: Any) -> bool:
+    """Return whether a part belongs to an old migration, and the app's present models have no such part."""
+    app = apps.app_configs.get(model._meta.app_label)
+    if app is None or model.__module__ != "__fake__":
+        return False
+    return not any(each.name == part.name and _uses_clock(each) for now in app.get_models() for each in _parts(now))
+
+
+def refuse_clock(model: Any, part: Any = None) -> None:
+    """Raise NotSupportedError if a new part uses the time, or else any part of a new model."""
+    for each in filter(_uses_clock, _parts(model) if part is None else [part]):
+        if not _is_removed_later(model, each):
+            raise NotSupportedError(_fault(model, each))

@@ -18,10 +18,9 @@ from django.db.models.constants import OnConflict
 from django.db.models.expressions import Col
 from django.utils import timezone
 
-from .. import exceptions
 from ..operations import DatabaseOperations as PlainOperations
 from .constraints import with_conflict_target
-from .containers import ContainerOperations
+from .containers import ContainerOperations, computed
 from .expressions import decimals, float4, quick_decimals, types
 from .expressions.casts import as_text
 from .expressions.sql import Rewritten, fill, is_condition, ordinary
@@ -31,10 +30,7 @@ from .functions.decimals import from_sqlite
 def _decimal(places: int | None, value: Any, _expression: Any, _connection: Any) -> Any:
     if value is None:
         return None
-    try:
-        found = from_sqlite(value, places)
-    except exceptions.DataError as error:
-        raise DataError(*error.args) from None
+    found = computed(from_sqlite, value, places)
     return found or found.copy_abs()  # zero has no sign
 
 

@@ -10,10 +10,9 @@ from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from ..common.properties import cached_property
 from ..schema import DatabaseSchemaEditor as PlainSchemaEditor
 from .assignment import assigned
-from .clock_uses import refuse_clock
 from .collation.names import meaning_of
 from .columns import Conversions, Converting, generated_sql, with_assigned_default
-from .constraints import DEFERRABLE_HINT, ColumnsWithEqualNulls, deferrable_faults, with_equal_nulls
+from .constraints import DEFERRABLE_HINT, ColumnsWithEqualNulls, deferrable_faults, refuse_clock, with_equal_nulls
 from .containers import is_array
 from .expressions.wide_decimals import as_written
 from .inverted.declarations import index_options
@@ -63,6 +62,10 @@ class DatabaseSchemaEditor(PlainSchemaEditor):
     def _collate_sql(self, collation: str, *others: Any) -> Any:
         name = meaning_of(collation, self.connection) or collation
         return super()._collate_sql(name if name.isidentifier() else self.quote_name(name), *others)  # type: ignore[misc]
+
+    def quote_value(self, value):
+        text = super().quote_value(value)
+        return text.replace("inf", "9e999") if isinstance(value, float) else text  # SQLite has no word for it
 
     def _effective_default(self, field):
         return as_written(field, super()._effective_default(field))  # type: ignore[misc]

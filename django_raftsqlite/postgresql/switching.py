@@ -19,9 +19,8 @@ from django.db.migrations.state import ProjectState
 from ..sqlite.sql.create_table import definitions
 from ..sqlite.sql.table_keys import index_terms
 from ..sqlite.text import folded, quoted, tokens
-from .clock_uses import clock_faults
 from .collation.editor import switch_companions
-from .constraints import DEFERRABLE_HINT, deferrable_faults
+from .constraints import DEFERRABLE_HINT, clock_faults, deferrable_faults
 from .containers import is_array
 from .inverted.catalog import is_stub
 from .marker import MARK, UNMARK, look_up, stored_compatibility

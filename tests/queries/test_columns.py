@@ -208,6 +208,8 @@ def generated(expression: Any, field: Any) -> Any:
         ArrayField(text(3), db_default=["a"]),
         models.JSONField(db_default={"b": 1, "a": 2}),
         models.SmallIntegerField(default=32768),
+        models.FloatField(default=float("inf")),
+        models.FloatField(db_default=float("-inf")),
         generated(F("v") / 3, decimal(6, 2)),
         generated(F("v") * F("v"), decimal(4, 2)),
         generated(F("v") % 2, models.IntegerField()),
