@@ -16,7 +16,7 @@ from .context import Context
 
 
 def update_statistics(context: Context) -> None:
-    """Analyze the tables that need it, as the last step of a verb."""
+    """Analyze the tables that need it, as the last step of a command."""
     try:
         tables = analyze(context.alias)
     except Error as error:

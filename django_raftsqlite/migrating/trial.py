@@ -161,20 +161,7 @@ class Outcome:
             yield f'All migrations of "{self.alias}" run on an empty database{condition}.'
 
 
-@dataclass
-class Trial:
-    outcomes: list[Outcome]
-
-    @property
-    def passed(self) -> bool:
-        """Whether `migrate` gets through with the options as they are."""
-        return all(outcome.passed for outcome in self.outcomes)
-
-    def lines(self) -> list[str]:
-        return [line for outcome in self.outcomes for line in outcome.lines()]
-
-
-def try_migrations(progress: Callable[[str], object] = lambda _: None) -> Trial:
+def try_migrations(progress: Callable[[str], object] = lambda _: None) -> list[Outcome]:
     """Migrate a temporary database for each of the project's, and skip all that the option could skip.
 
     ``progress`` gets a line before each migration.
@@ -185,7 +172,7 @@ def try_migrations(progress: Callable[[str], object] = lambda _: None) -> Trial:
         firsts: dict[str, str] = {}
         for alias in real:
             firsts.setdefault(connections.settings[alias]["NAME"], alias)
-        return Trial([_try(connections[alias], progress) for alias in firsts.values()])
+        return [_try(connections[alias], progress) for alias in firsts.values()]
 
 
 class _Progress(io.StringIO):

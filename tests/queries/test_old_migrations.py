@@ -182,7 +182,8 @@ TRIAL = """
 from django.db import connection
 from django_raftsqlite.migrating.trial import try_migrations
 trial = try_migrations()
-print(*trial.lines(), trial.passed, connection.vendor, connection.introspection.table_names(), sep="\\n")
+print(*(line for each in trial for line in each.lines()), sep="\\n")
+print(all(each.passed for each in trial), connection.vendor, connection.introspection.table_names(), sep="\\n")
 """
 
 

@@ -28,7 +28,8 @@ from ...locks import Held, lock
 from ...migrating.advice import advice_for, announcer
 from ...migrating.skipping import skipped_in
 from ...postgresql.marker import look_up, stored_compatibility
-from ...statistics import analyze
+from ..context import Context
+from ..planner import update_statistics
 
 LOCK = "django_raftsqlite.migrate"
 LEASE_SECONDS = 10.0
@@ -131,8 +132,7 @@ class Command(Overridden):
             with self._comparing(connection, is_new=is_new), self._transaction:
                 output = super().handle(*args, **options)
             if self._no_leader is None:
-                self._build_indexes(verbose=verbose)
-                self._analyze(verbose=verbose)
+                self._finish(Context(self, alias, options), verbose=verbose)
         return output
 
     def migration_progress_callback(self, action: str, migration: Any = None, fake: bool = False) -> None:
@@ -174,7 +174,8 @@ class Command(Overridden):
                         f"Nothing was migrated after a wait of {wait:g} s: {error}. Try again, or raise --lock-wait."
                     ) from error
                 if verbose:
-                    self._say("Waiting for another migrate, or for a long transaction.")
+                    self.stdout.write("Waiting for another migrate, or for a long transaction.")
+                    self.stdout.flush()
                     verbose = False
                 time.sleep(POLL_SECONDS)
                 continue
@@ -203,21 +204,12 @@ class Command(Overridden):
             connection.connection.keep_turn()
             yield
 
-    def _build_indexes(self, *, verbose: bool) -> None:
+    def _finish(self, context: Context, *, verbose: bool) -> None:
         if self._connection.compatibility == "postgresql":
             from ...postgresql.inverted.commands import finish_builds  # noqa: PLC0415 - only for this setting
 
-            finish_builds(self._connection, Progress(self._say if verbose else None))
-
-    def _analyze(self, *, verbose: bool) -> None:
+            finish_builds(self._connection, Progress(context.write if verbose else None))
         try:
-            tables = analyze(self._connection.alias)
-        except Error as error:
-            self.stderr.write(f"The planner's statistics were not updated: {error}. Run `manage.py raft analyze`.")
-        else:
-            if tables and verbose:
-                self._say(f"Analyzed {', '.join(tables)}.")
-
-    def _say(self, text: str) -> None:
-        self.stdout.write(text)
-        self.stdout.flush()
+            update_statistics(context)
+        except CommandError as error:
+            self.stderr.write(str(error))

@@ -50,7 +50,7 @@ def run(context: Context) -> None:
     trial = (
         try_migrations(lambda line: context.command.stderr.write(line, str))
         if context.options["try_migrations"]
-        else None
+        else []
     )
     found = Assessment(more)
     sections = {
@@ -75,8 +75,8 @@ def run(context: Context) -> None:
     if DEFAULT_DB_ALIAS not in aliases():
         _write(context, "To switch, add these lines at the end of the settings", _setup(postgresql=found.postgresql))
     # After the setup, which would replace the option that the trial prints.
-    _write(context, "The trial of the migrations", trial.lines() if trial else ())
-    count = sum(map(len, sections.values())) + (trial is not None and not trial.passed)
+    _write(context, "The trial of the migrations", [line for each in trial for line in each.lines()])
+    count = sum(map(len, sections.values())) + any(not each.passed for each in trial)
     scripts = f" and {len(found.sql_files):,} of SQL" * bool(found.sql_files)
     summary = f"{count} finding{'s' * (count != 1)} in {len(found.files):,} Python files{scripts}."
     if count:
