@@ -92,7 +92,7 @@ class Undeclared:
         renamed = after_renaming(self._editor, table, changed)
         columns = {old: folded(new) for old, new in changed.items()}
         clauses = [each._replace(column=columns.get(each.column or "", each.column)) for each in renamed.clauses]
-        pairs = zip((*table.clauses, *table.parts), (*clauses, *renamed.parts), strict=True)
+        pairs: Any = zip((*table.clauses, *table.parts), (*clauses, *renamed.parts), strict=True)
         return {old: new for old, new in pairs if old in found and not any(_ends(new, *pair) for pair in altered)}
 
     def _undeclared(self, table: Table) -> list[Piece]:
