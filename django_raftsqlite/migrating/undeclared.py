@@ -113,7 +113,7 @@ class Undeclared:
     def _adds_to(self, field: Any, clause: Clause) -> bool:
         """Return whether a clause of a field's column has a default or a rule that the field lacks."""
         if clause.parent:
-            acts = field.remote_field and hasattr(field.remote_field.on_delete, "as_sql")  # such as DB_CASCADE
+            acts = field.remote_field and hasattr(field.remote_field.on_delete, "on_delete_sql")  # such as DB_CASCADE
             return not _is_key(field) or (has_keyword(clause.sql, "ON") and not acts)
         own = spaced("{type} CHECK ({check})".format_map(field.db_parameters(self._editor.connection)))
         if spaced(clause.sql.removesuffix(" NULL") if clause.kind == "CHECK" else clause.sql) in own:

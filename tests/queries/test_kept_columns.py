@@ -203,9 +203,11 @@ def test_what_raw_sql_has_given_a_declared_column_outlives_a_rebuild(
 
 def test_a_rebuild_names_only_those_clauses_of_a_column_that_raw_sql_wrote(state: ProjectState, caplog: Any) -> None:
     caplog.set_level("INFO", "django_raftsqlite.migrations")
+    action = getattr(models, "DB_CASCADE", models.CASCADE)  # since Django 6.1
     sql(f"INSERT INTO queries_row (code, log_id) SELECT 'z', 1 FROM json_each('{[0] * FILLED_ROWS}')")
     applied(
         state,
+        ops.AddField("Row", "other", models.ForeignKey("Log", action, null=True, related_name="+")),
         ops.AddField("Row", "filled", models.JSONField(default="(a)")),
         ops.AddField("Row", "positive", models.PositiveIntegerField(null=True, db_default=1)),
         ops.RunSQL("ALTER TABLE queries_row ADD n integer DEFAULT 2", None, [ops.AddField("Row", "n", number())]),
