@@ -16,6 +16,7 @@ from __future__ import annotations
 import json
 import secrets
 import time
+import warnings
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import nullcontext, suppress
 from datetime import timedelta
@@ -308,6 +309,8 @@ def _name(key: str) -> str:
         raise TypeError(f"a key must be a str, not {key!r:.100}")
     if len(key.encode()) > LONGEST_KEY:
         raise DataError(f"a key can have at most {LONGEST_KEY} bytes, not {len(key.encode())}: {key[:50]!r}...")
+    if str(key) != key:  # earlier releases have stored such keys, so the name cannot change
+        warnings.warn(f"the key {key!r} is stored as {str(key)!r}. Pass str(key) or key.value", stacklevel=3)
     return str(key)
 
 

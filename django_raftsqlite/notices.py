@@ -122,9 +122,9 @@ def listen(*channels: str, after: str | None = None, using: str = DEFAULT_DB_ALI
     A process that listens has one extra thread. In asynchronous code, wait with ``await
     asyncio.wait_for(anext(listener), 10)``. No notice is lost if that wait times out or is cancelled.
     """
-    if not channels or not all(isinstance(channel, str) for channel in channels):
-        raise ValueError(f'listen(): name a channel with a str, as in listen("orders"), not {channels!r:.100}')
-    return Listener(channels, after, using)
+    if not channels:
+        raise ValueError('listen(): name a channel, as in listen("orders")')
+    return Listener(tuple(each if isinstance(each, str) else str(each) for each in channels), after, using)
 
 
 class Listener:

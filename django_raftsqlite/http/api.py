@@ -131,7 +131,7 @@ class Api:
         query = request.GET.dict()
         options = replace(parse_options(query), seen=seen_by(request, self._alias))
         repeatable = route.answer in {Api.query, Api.request} or (route.answer is Api.execute and not options.queue)
-        if "Idempotency-Key" in request.headers and request.method != "GET" and not repeatable:
+        if "Idempotency-Key" in request.headers and request.method == "POST" and not repeatable:
             raise BadRequest(
                 "Idempotency-Key works only with /db/execute and /db/request, without ?queue. For a key, use If-Match"
             )

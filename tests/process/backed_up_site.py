@@ -140,7 +140,3 @@ class RunningStore(Site):
         print(f"$ raft {line}\n{said}")
         assert ended == status, said
         return said
-
-
-Site = RunningStore
-"""The former name."""

@@ -141,7 +141,3 @@ def read(node: ProcessNode, sql: str, *parameters: Any) -> list[tuple[Any, ...]]
         return list(reader.execute(sql, parameters))
     finally:
         node.readers.release(reader)
-
-
-Cluster = InProcessNodes
-"""The former name. New tests use the other: a `Cluster` has real processes (tests/process/cluster.py)."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from .pages import blocks, commands
-from .sites import Site
 
 
 def block(page: str, word: str) -> str:
@@ -16,7 +15,3 @@ def command(page: str, words: str) -> list[str]:
     """Return the arguments of the page's one ``manage.py`` command that contains ``words``."""
     (found,) = (each[1:] for each in commands(page) if f" {words} " in f" {' '.join(each)} ")
     return found
-
-
-Project = Site
-"""The former name of :class:`Site`."""

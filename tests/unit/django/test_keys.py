@@ -103,6 +103,12 @@ def test_a_member_of_an_enum_is_stored_as_its_value() -> None:
     assert space.get("a") == fast
 
 
+def test_a_member_of_an_enum_as_a_key_keeps_its_released_name_and_warns() -> None:
+    with pytest.warns(UserWarning, match="is stored as 'Mode.FAST'"):
+        space.set(Enum("Mode", {"FAST": "fast"}, type=str).FAST, 1)
+    assert space.get("Mode.FAST") == 1
+
+
 @pytest.mark.parametrize(
     ("value", "message"),
     [

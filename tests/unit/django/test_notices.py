@@ -215,6 +215,8 @@ def test_limits_are_named(channel: str, payload: str, problem: str) -> None:
         notify(channel, payload)
 
 
-def test_a_number_is_no_channel() -> None:
-    with pytest.raises(ValueError, match="with a str"):
-        listen(5)
+def test_a_number_names_the_channel_of_its_digits_also_during_a_wait(monkeypatch, elsewhere) -> None:
+    wait = notices._Subscription.wait
+    monkeypatch.setattr(notices._Subscription, "wait", lambda *all_: elsewhere(lambda: notify("5", 1)) or wait(*all_))
+    notice = listen(5).wait(10)
+    assert notice is not None and notice[:2] == ("5", 1)

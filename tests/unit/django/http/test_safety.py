@@ -398,10 +398,15 @@ def test_a_request_with_a_key_whose_end_is_unknown_is_to_be_sent_again(
     assert answer.status == 503 and b"send it again" in answer.body and b"4711" not in answer.body
 
 
-@pytest.mark.parametrize("asked", ["POST /db/load", "POST /db/execute?queue", "PUT /keys/a/b", "DELETE /keys/a/b"])
+@pytest.mark.parametrize("asked", ["POST /db/load", "POST /db/execute?queue", "POST /keys/a/b?incr"])
 def test_a_write_that_would_run_again_refuses_the_key(client: Client, asked: str) -> None:
     answer = client.ask(*asked.split(), b"CREATE TABLE once(x)", Content_Type="text/plain", Idempotency_Key="1")
     assert answer.status == 400 and b"Idempotency-Key" in answer.body
+
+
+def test_put_and_delete_accept_the_key_of_a_client_that_always_sends_one(client: Client) -> None:
+    assert client.ask("PUT", "/keys/a/b", b"1", Content_Type="text/plain", Idempotency_Key="1").status < 300
+    assert client.ask("DELETE", "/keys/a/b", b"", Idempotency_Key="2").status < 300
 
 
 def test_users_have_keys_of_their_own(node_config: NodeConfig, client: Client, tmp_path: Path) -> None:
