@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.postgresql import running_postgresql
 
-from .backed_up_site import Site, directory
+from .backed_up_site import RunningStore, directory
 
 SETTINGS = """
 INSTALLED_APPS += ["tests.process.priced"]
@@ -20,9 +20,12 @@ IN, OUT = "copy --from pg --to default --yes", "copy --from default --to pg --ye
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
     folder = tmp_path_factory.mktemp("values")
+    kept = directory(folder / "kept")
     with (
         running_postgresql() as server,
-        Site(folder, directory(folder / "kept"), f"DATABASES['pg'] = {server.new_database()}{SETTINGS}") as site,
+        RunningStore(
+            folder, directory(folder / "kept"), f"DATABASES['pg'] = {server.new_database()}{SETTINGS}"
+        ) as site,
     ):
         site("from tests.process.priced.models import *", "migrate()")
         site("[call_command('migrate', database=each, run_syncdb=True, verbosity=0) for each in ('pg', 'plain')]")

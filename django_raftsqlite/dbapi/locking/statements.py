@@ -196,8 +196,9 @@ class LockingStatement:
         """Free the rows of earlier runs that no longer match, or that follow a missing one of the ``wanted`` locks.
 
         The same request takes the latter again, unless it has to wait. So rows are locked in their order.
+        An id that was asked for before the first run may be another writer's by now, and is then freed too.
         """
-        if self._frees and (self.runs > 1 or self._selection is not None):
+        if self._frees and (self.runs > 1 or self.ids or self._selection is not None):
             missing = set(self._locks.missing(wanted))
             later = set(islice(dropwhile(lambda lock: lock not in missing, wanted), 1, None))
             self._locks.reduce(self._locks.statement_mark, (lock for lock in self.needed if lock not in later))

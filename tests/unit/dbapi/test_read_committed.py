@@ -729,3 +729,18 @@ def test_a_write_set_is_not_sent_without_the_lock_of_a_read_that_names_no_rows(s
     holder.transaction._locks.reduce(1)
     with pytest.raises(TransactionConflict, match="lost its lock on the table keyless"):
         holder.commit()
+
+
+def test_an_insert_keeps_no_lock_on_an_id_that_another_row_has_taken_meanwhile(site, monkeypatch):
+    insert, lock_with_ids = "INSERT INTO part (n) VALUES (1)", LockingStatement.lock_with_ids
+
+    def overtaken(*arguments):
+        if not site.rows("SELECT 1 FROM part WHERE n = 2"):
+            site.rows("INSERT INTO part (n) VALUES (2)")
+        return lock_with_ids(*arguments)
+
+    site.begin(insert).commit()
+    monkeypatch.setattr(LockingStatement, "lock_with_ids", overtaken)
+    site.begin(insert)
+    site.rows("INSERT INTO part (n) VALUES (2)")
+    assert site.begin().execute(f"SELECT id FROM part WHERE n = 2 {FOR_UPDATE_NOWAIT}").fetchall()
