@@ -44,6 +44,7 @@ from pathlib import Path
 HERE = Path(__file__).parent
 SECRET_KEY = "x" * 50
 ALLOWED_HOSTS = ["127.0.0.1"]
+DEBUG_PROPAGATE_EXCEPTIONS = True  # so that the log has the cause of a failed request
 ROOT_URLCONF = "shop.urls"
 INSTALLED_APPS = ["django_raftsqlite", "shop"]
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
@@ -214,7 +215,8 @@ class Machine(Site):
         self.address: str = options["node"]
         files = {**PROJECT, "options.json": json.dumps(options)}
         super().__init__(folder, python=folder / "venv/bin/python", files=files, path=(), deadline=DEADLINE)
-        self.failures: list[str] = []  # the requests that the web server answered with an error
+        self.failures: list[str] = []  # the requests that got an error, or no answer from a running web server
+        self._has_answered = self._is_stopped = False
         (self._port,) = free_ports(1)
         venv.create(folder / "venv", symlinks=True)
         self.packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(folder / "venv")}))
@@ -235,7 +237,12 @@ class Machine(Site):
 
     def serve(self) -> None:
         self.start_node()
+        self._has_answered = self._is_stopped = False
         self.start("runserver", "--noreload", f"127.0.0.1:{self._port}")
+
+    def stop(self) -> list[int]:
+        self._is_stopped = True
+        return super().stop()
 
     def start_job(self) -> None:
         """Begin a transaction that saves orders slowly, until :meth:`finish_job`."""
@@ -254,12 +261,15 @@ class Machine(Site):
     def ask(self, method: str, path: str) -> Any:
         """Return the web server's JSON response, or None if there was no response or an error."""
         connection = HTTPConnection("127.0.0.1", self._port, timeout=scaled(DEADLINE))
+        was_up = self._has_answered and not self._is_stopped
         try:
             connection.request(method, path)
             response = connection.getresponse()
+            self._has_answered = True
             self.failures += [path] * (response.status != 200)
             return json.load(response) if response.status == 200 else None
         except (OSError, HTTPException, ValueError):
+            self.failures += [path] * (was_up and not self._is_stopped)
             return None
         finally:
             connection.close()
