@@ -20,7 +20,6 @@ IN, OUT = "copy --from pg --to default --yes", "copy --from default --to pg --ye
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
     folder = tmp_path_factory.mktemp("values")
-    kept = directory(folder / "kept")
     with (
         running_postgresql() as server,
         RunningStore(
