@@ -92,7 +92,7 @@ def test_version_is_that_of_this_package(capsys: pytest.CaptureFixture[str]) -> 
 def test_a_verb_refuses_an_unknown_database_at_once(verb: str) -> None:
     with pytest.raises(CommandError, match="there is no database 'nope'") as caught:
         shown(*verb.split(), "--database", "nope")
-    assert caught.value.returncode == 1
+    assert caught.value.returncode == (2 if "keys" in verb else 1), "for keys, 1 means that a key is missing"
 
 
 def test_a_wrong_setting_is_one_line_on_the_command_line(capsys, monkeypatch) -> None:
