@@ -65,9 +65,10 @@ def _ended(sql: str) -> str:
     return f"{sql if apsw.complete(f'{sql};') else without_comments(sql)};\n"
 
 
-def _literal(value: bytes | str) -> str:
+def _literal(value: bytes | str, encoding: str) -> str:
     if isinstance(value, str):
         return value
+    value = value if encoding == "UTF-8" else value.decode(encoding, "surrogatepass").encode(errors="surrogatepass")
     text = value.decode(errors="replace")
     return f"CAST(X'{value.hex()}' AS TEXT)" if "\0" in text or "\ufffd" in text else apsw.format_sql_value(text)
 
@@ -85,9 +86,9 @@ def _rows(connection: SQLiteConnection, name: str, *, rowids: bool, always: bool
     values = ", ".join(_VALUE.format(column) for column in columns)
     order = f"ORDER BY {rowid}" if rowid else ""
     rows: Any = connection.execute(f"SELECT {rowid or 'NULL'}, {values} FROM {table} {order}")
-    expected = 1
+    expected, encoding = 1, connection.pragma("encoding")
     for number, *stored in rows:
-        row = map(_literal, stored)
+        row = (_literal(value, encoding) for value in stored)
         if rowid is None or (number == expected and not always):
             yield f"INSERT INTO {table} VALUES({','.join(row)});\n"
         else:
