@@ -64,6 +64,7 @@ def jobs():
 
     from django_raftsqlite import locks, notices
     from django_raftsqlite.dbapi.iterating import spool
+    from django_raftsqlite.node import process
     from django_raftsqlite.node.registry import close_nodes
 
     from .models import Item
@@ -72,6 +73,7 @@ def jobs():
         editor.create_model(Item)
     Item.objects.bulk_create(Item(name=str(n), open=True) for n in range(300))
     spool.MEMORY_BYTES, numbers = 0, itertools.count()
+    process.FOLLOW_INTERVAL_MS = 0  # every run takes this path, not one now and then
 
     def request():
         connection.close()

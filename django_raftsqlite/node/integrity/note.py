@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import logging
 import threading
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +12,7 @@ import apsw
 
 from ...common import files
 from ...common.disks import NO_SPACE_ERRNOS
+from ...common.interruptions import suppress
 from ...sqlite.file import wal
 from ...sqlite.file.checksums import Expected
 from ...sqlite.file.clean_stop import FileIdentity, identify, identify_without_wal, is_intact_without_wal
@@ -249,7 +249,6 @@ def _loaded(stored: list[Any] | None) -> FileIdentity | None:
 
 def boot() -> str:
     """Return the id of the machine's current boot, or "" if the system provides none."""
-    try:
+    with suppress(OSError):
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-    except OSError:
-        return ""
+    return ""
