@@ -49,7 +49,7 @@ def find_backups(place: Place) -> list[Found]:
     """Return the data files of a place: backups, oldest first, then the other files. Raises PlaceError."""
     names = set(place.names())
     found, unfinished = [], []
-    for name in {each.removesuffix(SUFFIX) for each in names}:
+    for name in sorted({each.removesuffix(SUFFIX) for each in names}):  # all machines must get the same order
         if name + SUFFIX not in names:
             if ".sqlite3" in name:
                 unfinished.append(Found(name, None, "it has no manifest: it was not finished, or is being written"))
@@ -95,17 +95,18 @@ def prune(
     now: datetime | None = None,
     *,
     schedule: str | None = None,
+    taken: Manifest | None = None,
 ) -> list[str]:
     """Remove the owner's oldest backups beyond ``keep``, and old unfinished ones. Returns their names.
 
     ``found`` is the content of the place. Only backups of that ``schedule`` are counted and removed, so the nightly
-    ones and those that people take never displace each other.
+    ones and those that people take never displace each other. The one just ``taken`` stays, as the newest does.
 
     The manifest is removed first, so that a half-removed backup does not count as one. Raises PlaceError.
     """
     kept = owner.removable(each.manifest for each in found if each.manifest is not None)
     kept = [each for each in kept if each.schedule == schedule]
-    gone = [each.file for each in kept[: max(len(kept) - keep, 0)]]
+    gone = [each.file for each in kept[: max(len(kept) - keep, 0)] if each != taken]
     before, names = (now or datetime.now(UTC)) - UNFINISHED_KEPT, set(place.names())
     unusable = [each.name for each in found if each.manifest is None]
     gone += [name for name in unusable if not {name, name + SUFFIX} <= names and _is_abandoned(name, owner, before)]

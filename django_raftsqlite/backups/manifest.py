@@ -97,9 +97,8 @@ def decode_manifest(data: bytes) -> Manifest:
         raise ManifestError("it is not a JSON object")
     if value.get("format") != FORMAT:
         raise ManifestError(f"its format is {value.get('format')!r:.40}, and this version reads {FORMAT}")
+    value = dict.fromkeys(_ADDED) | value
     for name, types in _TYPES.items():
-        if name in _ADDED and name not in value:
-            value[name] = None
         if name not in value or not isinstance(value[name], types) or isinstance(value[name], bool):
             raise ManifestError(f"{name} is missing, or has the wrong type")
     manifest = Manifest(**{name: value[name] for name in _TYPES})

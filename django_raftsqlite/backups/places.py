@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import io
 import os
+import re
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -23,7 +24,7 @@ from .object_stores import store_of
 
 BLOCK = 1024 * 1024
 LEFT_SECONDS = 24 * 3600.0
-_PARTIAL = ".*.[0-9]*.part"
+_PARTIAL = re.compile(r"\..+\.([0-9a-f]{8}|sqlite3|gz|json)\.\d+\.part")  # older releases have no machine's tag
 
 
 class PlaceError(Exception):
@@ -63,7 +64,7 @@ class Folder:
 
     def names(self, folder: str = "", behind: str = "") -> list[str]:
         found = filter(os.path.isfile, self._list(folder))  # Path.is_file() fails on another user's link in /tmp
-        return [path.name for path in found if path.name > behind and not path.match(_PARTIAL)]
+        return [path.name for path in found if path.name > behind and not _PARTIAL.fullmatch(path.name)]
 
     def folders(self, folder: str = "") -> list[str]:
         return [path.name for path in self._list(folder) if path.is_dir()]
@@ -111,9 +112,9 @@ class Folder:
             with suppress(OSError):
                 if left.stat().st_size:  # an empty one may be about to be locked
                     left.unlink()
-        for left in folder.glob(_PARTIAL):
+        for left in folder.glob(".*.part"):
             with suppress(OSError):
-                if time.time() - left.stat().st_mtime > LEFT_SECONDS:
+                if _PARTIAL.fullmatch(left.name) and time.time() - left.stat().st_mtime > LEFT_SECONDS:
                     left.unlink()
 
     def delete(self, name: str) -> None:

@@ -83,10 +83,10 @@ def owner_for(context: Context) -> Owner:
 
 
 def named_path(text: str) -> Path:
-    """Return the path of a DEST or SOURCE. Raises CommandError."""
+    """Return the path that an argument names. Raises CommandError."""
     if not text:  # it may come from a variable that is not set
         raise CommandError('the name of the directory is empty: write "." for the current one')
-    return Path(text).absolute()
+    return Path(text)
 
 
 def stored_place(context: Context, advice: str) -> Place:
@@ -106,7 +106,7 @@ def destination(context: Context) -> tuple[Place, str | None]:
         return stored_place(context, "give a destination: a DEST"), None
     if context.options["storage"] is not None:
         raise CommandError("give a DEST or --storage, not both")
-    path = named_path(dest)
+    path = named_path(dest).absolute()
     if path.is_dir():
         return Folder(path, context.config.mode), None
     if not path.parent.is_dir() or dest.endswith("/"):
@@ -116,8 +116,8 @@ def destination(context: Context) -> tuple[Place, str | None]:
 
 def remove_old(context: Context, place: Place, keep: int, taken: Manifest) -> None:
     """Remove all but the newest ``keep`` backups of the kind just ``taken``, and the log that no backup needs."""
-    found, owner = sorted(find_backups(place), key=lambda each: each.manifest == taken), owner_for(context)
-    removed = prune(place, found, owner, keep, schedule=taken.schedule)
+    found, owner = find_backups(place), owner_for(context)
+    removed = prune(place, found, owner, keep, schedule=taken.schedule, taken=taken)
     gone = [each.manifest for each in found if each.manifest is not None and each.name in removed]
     for name in removed:
         context.inform(f"removed {name}")

@@ -96,7 +96,7 @@ def source(context: Context) -> tuple[Place, str | None]:
     named = context.options.get("source", context.options.get("dest"))
     if named is None or context.options.get("storage") is not None:
         return stored_place(context, "name what to restore or list: a path"), named
-    path = named_path(named)
+    path = named_path(named).absolute()
     if path.is_dir():
         within = path / "raftsqlite" / context.alias  # as in a copy of a whole storage
         return Folder(within if within.is_dir() and not any(path.glob(f"*.sqlite3*{SUFFIX}")) else path), None

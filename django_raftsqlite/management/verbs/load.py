@@ -9,7 +9,7 @@ from django.core.management.base import CommandError
 
 from ...backups.restoring import from_file
 from ..arguments import Verbs, add_database
-from ..backup.backups import Replacement, add_replacing, backup_errors, progress_for, replace_contents
+from ..backup.backups import Replacement, add_replacing, backup_errors, named_path, progress_for, replace_contents
 from ..backup.scope import with_data
 from ..context import Context
 from ..planner import update_statistics
@@ -29,7 +29,7 @@ def add(verbs: Verbs) -> None:
 @backup_errors()
 def run(context: Context) -> None:
     """Replace the cluster's content by the file, or that of each cluster by its file in the directory."""
-    source = Path(context.options["source"])
+    source = named_path(context.options["source"])
     paths = _files_in(context, source) if source.is_dir() else {context.alias: source}
     with ExitStack() as stack:
         replacements = []

@@ -16,7 +16,7 @@ from ...backups.point_in_time import NEWEST, Target
 from ...postgresql.plain_sqlite import SCHEMA, Obstacles, try_schema
 from ...sqlite.determinism.connections import open_for_inspection
 from ..arguments import ARCHIVED, Verbs, add_database
-from ..backup.backups import add_replacing, add_storage, backup_errors, moment, progress_for
+from ..backup.backups import add_replacing, add_storage, backup_errors, moment, named_path, progress_for
 from ..backup.restoring import check_origins, restore
 from ..backup.scope import add_key, covered, names_place, tell_left_out, with_data
 from ..backup.states import States
@@ -74,7 +74,7 @@ def run(context: Context) -> None:
         return
     if options["yes"]:
         raise CommandError("leave --yes out: if --into were ever omitted, --yes would replace the live database")
-    into = Path(options["into"]).expanduser()
+    into = named_path(options["into"]).expanduser()
     if into.is_dir() or options["into"].endswith("/"):
         _export_site(context, target, into)
         return

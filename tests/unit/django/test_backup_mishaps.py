@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import os
 import shutil
 import sqlite3
 from collections.abc import Callable, Iterator
@@ -23,6 +24,7 @@ from django_raftsqlite.backups.ownership import Owner
 from django_raftsqlite.backups.places import Folder, PlaceError
 from django_raftsqlite.backups.taking import take_backup
 from django_raftsqlite.management.commands import raft
+from django_raftsqlite.management.verbs import backup
 from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
 from django_raftsqlite.node.log.archive_segments import encode_segment
 from django_raftsqlite.node.registry import close_node, open_node
@@ -285,3 +287,28 @@ def test_an_archive_that_ends_with_an_election_has_the_time_of_its_last_write(ne
     name, data = encode_segment(bytes.fromhex(archive), [(last + 1, 9, b"")])
     (kept / name.path(bytes.fromhex(archive))).write_bytes(data)
     assert log.end() == (last + 1, clock)
+
+
+def test_two_machines_that_keep_one_backup_do_not_remove_each_others(new_shop: NewShop, kept: Path) -> None:
+    shop = new_shop(archive=False)
+    shop.add("a")
+    with patch.object(backup, "remove_old") as postponed:
+        for _ in range(2):
+            shop.raft("backup", kept, "--keep", 1)
+    listed = find_backups(Folder(kept))  # both list the place before either removes anything
+    with patch("django_raftsqlite.management.backup.backups.find_backups", return_value=listed):
+        for call in postponed.call_args_list:
+            with patch("django_raftsqlite.management.context.Context.config", shop.config):
+                backup.remove_old(*call.args)
+    assert find_backups(Folder(kept)) == listed[-1:]
+
+
+def test_a_backup_leaves_the_partial_files_of_other_programs_alone(new_shop: NewShop, kept: Path) -> None:
+    shop = new_shop(archive=False)
+    shop.add("a")
+    theirs, ours = kept / ".film.2024.mkv.part", kept / ".any name.5e1f09aa.12.part"
+    for path in (theirs, ours):
+        path.write_text("half")
+        os.utime(path, (0, 0))
+    shop.raft("backup", kept)
+    assert (theirs.exists(), ours.exists()) == (True, False)
