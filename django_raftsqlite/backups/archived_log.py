@@ -97,22 +97,26 @@ class Log:
                 found[int(folder, 16) << BLOCK_BITS] = f"{root}/{folder}"
         return found
 
-    def end(self) -> End:
-        """Return where the archive ends, which is at 0 if it has no segment."""
-        if self._next is not None and (end := self._next.end()).last:
+    def end(self, *, intact: bool = False) -> End:
+        """Return where the archive, or only its ``intact`` part, ends. That is at 0 if it has no segment."""
+        if self._next is not None and (end := self._next.end(intact=intact)).last:
             return end
         last = 0
-        with suppress(BadSegment):
-            for name in (name for name in newest_first(self._place, self._archive) if name.first <= self._last):
-                last = last or int(min(name.last, self._last))
+        for name in (name for name in newest_first(self._place, self._archive) if name.first <= self._last):
+            last = last or int(min(name.last, self._last))
+            try:
                 if clock := max(_clock(payload) for index, _, payload in self._read(name) if index <= last):
                     return End(last, clock)
+            except BadSegment:
+                if not intact:
+                    break
+                last = 0
         return End(last, 0)
 
-    def wait(self, enough: Callable[[End], bool], timeout: float) -> End:
-        """Return where the archive ends, as soon as that is ``enough`` or ``timeout`` seconds have passed."""
+    def wait(self, enough: Callable[[End], bool], timeout: float, *, intact: bool = False) -> End:
+        """Return the :meth:`end`, as soon as that is ``enough`` or ``timeout`` seconds have passed."""
         deadline = monotonic() + timeout
-        while not enough(end := self.end()) and monotonic() < deadline:
+        while not enough(end := self.end(intact=intact)) and monotonic() < deadline:
             time.sleep(POLL_SECONDS)
         return end
 

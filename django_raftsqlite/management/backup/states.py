@@ -217,11 +217,11 @@ class States:
         def enough(end: End) -> bool:
             return end.last >= wanted or target.is_within(end)
 
-        if enough(log.end()):
+        if enough(log.end(intact=True)):
             return True
         timeout = min(upload_seconds(config.archive), self.cluster.options.get("timeout", TIMEOUT_SECONDS))
         self.cluster.inform(f"waiting for up to {seconds(timeout)} until the newest writes are archived")
-        if enough(end := log.wait(enough, timeout)):
+        if enough(end := log.wait(enough, timeout, intact=True)):
             return True
         problem = status["archive"] and status["archive"]["problem"]
         raise CommandError(

@@ -312,3 +312,19 @@ def test_a_backup_leaves_the_partial_files_of_other_programs_alone(new_shop: New
         os.utime(path, (0, 0))
     shop.raft("backup", kept)
     assert (theirs.exists(), ours.exists()) == (True, False)
+
+
+def test_a_half_written_last_segment_does_not_count_as_archived(new_shop: NewShop, kept: Path) -> None:
+    """A storage whose disk is full keeps the file's name."""
+    shop = new_shop()
+    shop.add("a")
+    shop.back_up()
+    earlier = shop.add("b")
+    shop.add("c")
+    moment = shop.add("d")
+    max(kept.rglob("*.entries.gz")).write_bytes(b"")
+    with patch.object(archived_log, "UPLOAD_SECONDS", 0), pytest.raises(CommandError, match="nothing was changed"):
+        shop.raft("restore", "--to", moment, "--yes")
+    assert shop.rows() == "abcd"
+    shop.raft("restore", "--to", earlier, "--yes")
+    assert shop.rows() == "ab"
