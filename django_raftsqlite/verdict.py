@@ -234,7 +234,7 @@ def _of_archive(archive: ArchiveStatus, backup: BackupStatus | None) -> Iterator
             yield Finding(f"{str(problem)[:1].upper()}{str(problem)[1:]}")
     if archive["gap"] is not None:
         yield Finding(
-            f"The archive lacks the writes committed before log index {archive['gap']}: take a backup, because "
+            f"The archive may lack writes committed before log index {archive['gap']}: take a backup, because "
             "point-in-time recovery is incomplete until the next one."
         )
 

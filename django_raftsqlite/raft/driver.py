@@ -19,7 +19,7 @@ from .config import RaftConfig, RaftView
 from .delivery import Delivery, Listener
 from .engine.consensus import payload_of
 from .engine.filter import ProtocolViolation
-from .member.admission import CLUSTER
+from .member.admission import CLUSTER, UNLOGGED
 from .member.bootstrap import check_decision, check_members, note_unlogged
 from .member.installation import REPLACED
 from .member.leases import ReadLease
@@ -436,6 +436,12 @@ class RaftDriver:
         to start from a snapshot, which includes those changes.
         """
         return self._replica is not None and self._failed is None and self._replica.membership.must_truncate
+
+    @property
+    def logged_from(self) -> int:
+        """The log index after the last one that :func:`note_unlogged` has recorded, or 0."""
+        noted = self._log is not None and self._log.get_meta(UNLOGGED)
+        return int(noted) + 2 if noted else 0
 
     def note_unlogged(self, index: int) -> None:
         """Record that the database's state at ``index`` includes changes that never passed through the log.

@@ -154,8 +154,9 @@ class Archiver(NodePart):
         """Return the archive's part of the node's status. ``behind`` counts the entries that are not archived yet."""
         archive = self._applier.archive
         others, backed_up, gap = self._others(), self._backed_up(), self.gap
-        if gap is None and backed_up and archive is not None and not archive.left:
-            gap = archive.begun  # no earlier backup leads into this archive
+        if gap is None and backed_up and archive is not None:
+            # No earlier backup leads into a new archive, or past another program's edit.
+            gap = max(0 if archive.left else archive.begun, self._driver.logged_from)
         unshared = self._of_members("unshared", self._check.problem)
         unopened = self._of_members("unopened", self._key_watch.unopened)
         return {

@@ -200,7 +200,7 @@ def test_a_sound_group_has_nothing_to_warn_of() -> None:
         ({"archive": archive(problem="the log cannot be archived: no route")}, "no route", False),
         (
             {"archive": archive(gap=77)},
-            "The archive lacks the writes committed before log index 77: take a backup, because point-in-time "
+            "The archive may lack writes committed before log index 77: take a backup, because point-in-time "
             "recovery is incomplete until the next one.",
             False,
         ),

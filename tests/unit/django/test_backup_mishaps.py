@@ -328,3 +328,23 @@ def test_a_half_written_last_segment_does_not_count_as_archived(new_shop: NewSho
     assert shop.rows() == "abcd"
     shop.raft("restore", "--to", earlier, "--yes")
     assert shop.rows() == "ab"
+
+
+def test_an_edit_of_a_killed_nodes_file_is_a_gap_until_the_next_backup(new_shop: NewShop, tmp_path: Path) -> None:
+    shop = new_shop()
+    shop.add("a")
+    shop.back_up()
+    shop.add("b")
+    shutil.copytree(tmp_path / "shop", tmp_path / "killed", ignore=shutil.ignore_patterns("*sock*"))
+    close_node(shop.config.name)
+    shop = new_shop("killed")
+    with closing(sqlite3.connect(shop.config.name)) as other, other:
+        other.execute("UPDATE t SET x = upper(x)")
+    shop.add("c")
+    assert open_node(shop.config).status()["archive"]["gap"] is not None
+    shop.back_up()
+    close_node(shop.config.name)  # the status reads its note of the last backup only every few seconds
+    moment = shop.add("d")
+    assert open_node(shop.config).status()["archive"]["gap"] is None
+    shop.raft("restore", "--to", moment, "--yes")
+    assert shop.rows() == "ABcd"

@@ -141,6 +141,7 @@ class Member:
     """An archiver whose jobs run when they are asked for. This stands in for its driver and its applier."""
 
     abort_records = ()
+    logged_from = 0
     config = SimpleNamespace(address="me", log=Path("/nonexistent/log"))
 
     def __init__(self, store: MemoryStore, log: FakeLog, key: KeyFile = NO_KEY) -> None:
