@@ -35,6 +35,7 @@ from ..sqlite import forking
 from ..sqlite.determinism.connections import SQLiteConnection
 from ..sqlite.determinism.functions import register
 from ..sqlite.file.copying import BYTES_AT_ONCE, SPARE_BYTES, NoSpace, copy_database, need_space
+from ..sqlite.file.recognition import damage_in
 from ..sqlite.tables import Archive, State, load_archive, load_database, load_state
 from .keeping import NoBackup, find_backups, name_for, read_manifest
 from .manifest import SUFFIX, Manifest
@@ -281,9 +282,8 @@ class _BackupRun:
             # Without a WAL, the backup can be opened in a read-only directory.
             connection.pragma("journal_mode", "delete")
             register(connection, self.config.registrars)
-            found = connection.execute("PRAGMA quick_check(10)").fetchall()
-            if found != [("ok",)]:
-                raise BackupFailed(f"the database is damaged: {'; '.join(str(row[0]) for row in found)}")
+            if damage := damage_in(connection, "quick_check"):
+                raise BackupFailed(f"the database is damaged: {damage}")
             return load_state(connection), load_archive(connection), load_database(connection)
 
     @contextmanager

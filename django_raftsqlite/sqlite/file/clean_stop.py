@@ -13,6 +13,7 @@ from .. import forking
 from ..determinism.connections import IN_WAL_MODE, SQLiteConnection, keep_wal, open_for_inspection, open_without_wal
 from ..determinism.functions import Registrar, register
 from ..tables import load_state
+from .recognition import damage_in
 
 HEADER_BYTES = 100
 _COUNTED = Struct(">24x I 12x I")  # the file change counter and the schema cookie; SQLite's backup API resets both
@@ -86,7 +87,7 @@ def is_intact_without_wal(path: Path, registrars: tuple[Registrar, ...]) -> bool
     """Return whether a database file passes SQLite's quick check without the -wal file. This reads the whole file."""
     with suppress(apsw.Error), closing(open_without_wal(path)) as connection:
         register(connection, registrars)  # the check needs the collations and functions of the schema
-        return bool(connection.execute("PRAGMA quick_check(1)").fetchall() == [("ok",)])
+        return not damage_in(connection, "quick_check")
     return False
 
 

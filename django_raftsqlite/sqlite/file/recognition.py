@@ -1,12 +1,14 @@
-"""Recognition of files that people mistake for a SQLite database, such as archives, dumps and truncated files."""
+"""Recognition of files that people mistake for a SQLite database, such as archives, dumps and damaged files."""
 
 from __future__ import annotations
 
 import os
-import urllib.parse
 from pathlib import Path
 
+import apsw
+
 from ...common.encryption import MAGIC
+from ..determinism.connections import IN_WAL_MODE
 
 SQLITE = b"SQLite format 3\0"
 _ARCHIVES = (
@@ -55,8 +57,22 @@ def _kind(head: bytes, path: Path) -> str:
 def uri_of(path: Path) -> str:
     """Return a URI with which SQLite can read a database, even in a folder where this process may not create files.
 
-    A database in WAL mode that is not open has no -wal file, and a normal read would create that file.
+    A database in WAL mode that is not open has no -wal file, and a normal read would create that file. Any
+    other database must be read with its locks and its journal, which lies beside the target of a link.
     """
-    name = urllib.parse.quote(str(path.absolute()))
-    unused = not path.with_name(f"{path.name}-wal").exists()
-    return f"file:{name}?immutable=1" if unused and not os.access(path.parent, os.W_OK) else f"file:{name}"
+    with (path := path.resolve()).open("rb") as file:
+        unused = file.read(_HEAD)[18:20] == IN_WAL_MODE and not Path(f"{path}-wal").exists()
+    return path.as_uri() + ("?immutable=1" if unused and not os.access(path.parent, os.W_OK) else "")
+
+
+def damage_in(connection: apsw.Connection, pragma: str) -> str:
+    """Return the first findings of ``quick_check`` or ``integrity_check``, or "". Raises apsw.Error.
+
+    A violated CHECK is no damage: ``PRAGMA ignore_check_constraints`` and changed functions leave such rows.
+    """
+    for ignored in (False, True):  # only the first run notices that a CHECK's function is missing
+        connection.pragma("ignore_check_constraints", ignored)
+        found = "; ".join(str(text) for (text,) in connection.execute(f"PRAGMA {pragma}(10)"))
+        if "CHECK constraint failed" not in found:
+            break
+    return "" if found == "ok" else found

@@ -30,7 +30,7 @@ from ..determinism.functions import Registrar, register
 from ..entry import ItemKind, RequestId
 from ..errors import MalformedEntry
 from ..file.copying import Layout, layout_of
-from ..file.recognition import explain_non_database, uri_of
+from ..file.recognition import damage_in, explain_non_database, uri_of
 from ..service_tables import EXPIRING_ROWS
 from .parts import PART_BYTES, Parted
 
@@ -168,8 +168,9 @@ def prepare(source: Path, target: Path, layout: Layout, registrars: Iterable[Reg
             writer.pragma("journal_mode", "delete")
             writer.pragma("synchronous", 0)
             try:
-                _check_content(writer, source)
-                tokens = _tokens(writer)
+                if damage := damage_in(writer, "integrity_check"):
+                    raise UnfitFile(f"{source} is damaged: {damage}")
+                tokens = writer.table_exists("main", "_raftsqlite_meta") and tables.load_number(writer, "tokens")
                 tables.drop_internal_tables(writer)
                 _end_keys(writer)
                 if not writer.execute("SELECT 1 FROM sqlite_schema LIMIT 1").fetchall():
@@ -216,17 +217,6 @@ def _raise_counters(connection: apsw.Connection, counters: Mapping[str, int]) ->
         if last > present.get(name, 0):
             connection.execute("DELETE FROM sqlite_sequence WHERE name = ?", (name,))
             connection.execute("INSERT INTO sqlite_sequence VALUES (?, ?)", (name, last))
-
-
-def _check_content(connection: SQLiteConnection, source: Path) -> None:
-    rows: Any = connection.execute("PRAGMA integrity_check(10)").fetchall()
-    if rows != [("ok",)]:
-        raise UnfitFile(f"{source} is damaged: {'; '.join(str(row[0]) for row in rows)}")
-
-
-def _tokens(connection: apsw.Connection) -> int:
-    known = connection.execute("SELECT 1 FROM sqlite_schema WHERE name = '_raftsqlite_meta'").fetchall()
-    return tables.load_number(connection, "tokens") if known else 0
 
 
 def _end_keys(connection: apsw.Connection) -> None:
@@ -307,8 +297,8 @@ def _opened_to_read(source: Path) -> Iterator[SQLiteConnection]:
             reader.execute("SELECT 1 FROM sqlite_schema LIMIT 1").fetchall()
         except (apsw.CantOpenError, apsw.ReadOnlyError) as error:
             raise UnfitFile(
-                f"{source} was not closed cleanly. To read it, SQLite must create a file in {source.parent}, "
-                "where this user cannot write: copy the database and its -wal file elsewhere, and load the copy"
+                f"{source} was not closed cleanly, and cannot be read without a write. Copy it elsewhere with its "
+                "-wal or -journal file, run `sqlite3 COPY .tables` to let SQLite repair the copy, and load that"
             ) from error
         yield reader
 

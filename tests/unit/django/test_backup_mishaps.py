@@ -348,3 +348,21 @@ def test_an_edit_of_a_killed_nodes_file_is_a_gap_until_the_next_backup(new_shop:
     assert open_node(shop.config).status()["archive"]["gap"] is None
     shop.raft("restore", "--to", moment, "--yes")
     assert shop.rows() == "ABcd"
+
+
+def test_a_row_that_violates_a_check_stops_no_backup_and_no_restore(new_shop: NewShop, kept: Path) -> None:
+    shop = new_shop(archive=False)
+    with closing(sqlite3.connect(shop.config.name)) as plain:
+        plain.executescript(
+            "CREATE TABLE t (x CHECK (x <> 'a')); PRAGMA ignore_check_constraints = 1; INSERT INTO t VALUES ('a')"
+        )
+    shop.raft("backup", kept)
+    shop.add("b")
+    shop.raft("restore", kept, "--yes")
+    assert shop.rows() == "a"
+
+
+@pytest.mark.parametrize("arguments", [("load", ""), ("restore", "--into", "")])
+def test_an_empty_variable_does_not_name_the_current_directory(new_shop: NewShop, arguments: tuple[str, ...]) -> None:
+    with pytest.raises(CommandError, match="is empty"):
+        new_shop(archive=False).raft(*arguments)

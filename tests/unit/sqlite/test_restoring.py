@@ -420,3 +420,34 @@ def test_a_readable_file_that_violates_its_schema_is_refused(tmp_path):
     source = plain(tmp_path / "source", TABLE, "INSERT INTO t VALUES (NULL)", "PRAGMA writable_schema = 1", stricter)
     with pytest.raises(UnfitFile, match="source is damaged: NULL value"):
         prepare(source, tmp_path / "out", UTF8, REGISTRARS)
+
+
+@pytest.mark.parametrize("writable", [True, False])
+def test_the_file_of_a_killed_writer_is_refused_with_advice_that_rolls_it_back(tmp_path, monkeypatch, writable):
+    monkeypatch.setattr("os.access", lambda *_: writable)  # root may write anywhere
+    source, killed = plain(tmp_path / "source", TABLE, "INSERT INTO t VALUES ('kept')"), tmp_path / "killed"
+    with contextlib.closing(apsw.Connection(str(source))) as writer:
+        writer.execute("BEGIN; UPDATE t SET a = 'half'")
+        writer.cache_flush()
+        for suffix in ("", "-journal"):
+            shutil.copy(f"{source}{suffix}", f"{killed}{suffix}")
+    with pytest.raises(UnfitFile, match=r"-journal file.*sqlite3 COPY"):
+        prepare(killed, tmp_path / "out", UTF8, REGISTRARS)
+
+
+def test_a_link_in_a_read_only_folder_is_read_with_the_wal_of_its_target(tmp_path, monkeypatch):
+    monkeypatch.setattr("os.access", lambda *_: False)
+    (tmp_path / "link").symlink_to(plain(tmp_path / "source", TABLE))
+    with contextlib.closing(apsw.Connection(str(tmp_path / "source"))) as writer:
+        writer.execute("PRAGMA journal_mode = WAL; INSERT INTO t VALUES ('in the WAL')").fetchall()
+        prepare(tmp_path / "link", tmp_path / "out", UTF8, REGISTRARS)
+    with contextlib.closing(apsw.Connection(str(tmp_path / "out"))) as reader:
+        assert reader.execute("SELECT a FROM t").get == "in the WAL"
+
+
+def test_violated_checks_hide_no_damage(tmp_path):
+    stricter = "UPDATE sqlite_master SET sql = 'CREATE TABLE t(a NOT NULL CHECK (a > 0))'"
+    rows = f"INSERT INTO t VALUES {'(0), ' * 200}(NULL)"
+    source = plain(tmp_path / "source", TABLE, rows, "PRAGMA writable_schema = 1", stricter)
+    with pytest.raises(UnfitFile, match="source is damaged: NULL value"):
+        prepare(source, tmp_path / "out", UTF8, REGISTRARS)
