@@ -151,11 +151,13 @@ class Past:
                     yield key, other
 
     def generic(self, row: Row) -> Iterator[Row]:
-        """Yield the rows of a row's generic relations."""
+        """Yield the rows of a row's generic relations, including those of the model's proxies."""
         meta = row.model._meta
-        for relation in (each for each in meta.private_fields if hasattr(each, "bulk_related_objects")):
+        same = (each._meta for each in meta.apps.get_models() if each._meta.concrete_model is row.model)
+        for relation in (key for each in same for key in each.private_fields if hasattr(key, "bulk_related_objects")):
+            named = meta if relation.for_concrete_model else relation.model._meta
             names = relation.content_type_field_name, relation.object_id_field_name
             kind, target = map(relation.related_model._meta.get_field, names)
             key = target.get_db_prep_value(meta.pk.to_python(row.values[meta.pk.column]), connections[self._using])
-            for each in self.rows(kind.related_model, {"app_label": meta.app_label, "model": meta.model_name}):
+            for each in self.rows(kind.related_model, {"app_label": named.app_label, "model": named.model_name}):
                 yield from self.rows(kind.model, {kind.column: each.values["id"], target.column: key})

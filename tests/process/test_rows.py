@@ -63,6 +63,15 @@ def test_a_row_that_came_back_only_as_a_parent_does_not_hide_the_rows_below_it(s
     assert site("content()") == expected
 
 
+def test_the_generic_relations_of_a_proxy_model_come_back(site):
+    site("author = Author.objects.create(pk=20)", "author.notes.create().pk, author.tags.create().pk")
+    expected, then = site("content(), now()")
+    site("author.delete()")
+    site.raft(f"rows tangled.Author 20 --to {then}")
+    assert site("content()") == expected
+    site("Author.objects.filter(pk=20).delete()")
+
+
 @pytest.mark.parametrize("number", range(ROUNDS))
 def test_the_result_equals_a_database_in_which_only_the_later_deletions_happened(site, number):
     then = site(f"random = Random({choose_seed()})", "fill(random)", "now()")

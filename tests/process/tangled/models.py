@@ -39,6 +39,20 @@ class Product(models.Model):
     notes = GenericRelation(Note)
 
 
+class Tag(models.Model):
+    content_type = models.ForeignKey(ContentType, models.CASCADE)
+    object_id = models.IntegerField()
+    about = GenericForeignKey(for_concrete_model=False)
+
+
+class Author(Person):
+    notes = GenericRelation(Note)
+    tags = GenericRelation(Tag, for_concrete_model=False)
+
+    class Meta:
+        proxy = True
+
+
 class Book(Product):
     author = models.ForeignKey(Person, models.CASCADE, null=True, related_name="+")
 
