@@ -70,7 +70,9 @@ class History:
             versions.append(Version(present, inf))
 
         def distance(version: Version) -> float:
-            return max(version.entry.modified - self._moment, self._moment - version.deleted, 0.0)
+            since = version.entry.modified  # an import may give a file a future time, which says nothing
+            since = since if since <= version.deleted + SLACK_SECONDS else -inf
+            return max(since - self._moment, self._moment - version.deleted, 0.0)
 
         gap_since = {each: self._gap_since.get(each.entry.id, inf) for each in versions}
         near = [each for each in versions if gap_since[each] > self._moment and distance(each) <= slack]

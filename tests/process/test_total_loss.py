@@ -82,6 +82,21 @@ def test_an_interrupted_restore_continues_and_overwrites_nothing(kept, tmp_path)
         assert "no backup leads to" in new.raft(f"restore --to {new('now()')} --yes", status=1)
 
 
+def test_a_file_that_was_replaced_after_the_last_archived_row_is_named(tmp_path):
+    kept, rows = tmp_path / "kept", tmp_path / "kept/raftsqlite/default"
+    with RunningStore(tmp_path / "lost", directory(kept)) as lost:
+        lost("migrate()", "order('Anna', 'a.jpg')")
+        lost.raft("backup")
+        lost("order('Carl', 'c.jpg')", "archived()")
+        uploaded = shutil.copytree(rows, tmp_path / "uploaded")
+        lost("now()", "cancel('Anna')", "order('Bert', 'a.jpg')", "archived()")
+    shutil.rmtree(rows)
+    uploaded.rename(rows)  # the next upload of the rows never came
+    with RunningStore(tmp_path / "new", directory(kept)) as new:
+        new.raft(re.search(r"last write: 'a.jpg'\. .* raft (files restore .*)", new.raft("restore"))[1])
+        assert new("photos()") == {"Anna": "of Anna", "Carl": "of Carl"}
+
+
 def test_staging_never_removes_productions_backups_and_the_next_site_must_choose(kept, tmp_path):
     production = stored(kept)
     with RunningStore(tmp_path / "staging", directory(kept)) as staging:

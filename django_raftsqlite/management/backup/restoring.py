@@ -192,7 +192,7 @@ def _restore_uploads(context: Context, step: Step, state: State) -> set[str]:
             context.inform(_names_hint(files.alias, state.moment))
         elif step.target == NEWEST:
             try:
-                uploads.check_names(context, storage)
+                uploads.check_names(context, storage, state.moment)
             except DatabaseError as error:
                 context.warn(f"the rows were not compared with the files in {files.alias}: {error}")
         else:

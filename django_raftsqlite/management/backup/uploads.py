@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import datetime
+from math import inf
 
 from django.core.management.base import CommandError
 from django.db import DEFAULT_DB_ALIAS, DatabaseError
@@ -61,11 +62,17 @@ def restore_names(context: Context, storage: GroupStorage, moment: datetime) -> 
     _tell_of_missing(context, files, outcome.missing, "the sweep may have removed them (keep_deleted)")
 
 
-def check_names(context: Context, storage: GroupStorage) -> None:
-    """Name the files that rows refer to and the storage lacks. Raises the exceptions of django.db."""
-    files, store = storage.database, storage.store
-    store.database.catch_up()
-    missing = {name for name in names_in_rows(files, site_of(files)) if store.find(name, ask_leader=False) is None}
+def check_names(context: Context, storage: GroupStorage, moment: datetime) -> None:
+    """Name the files that the rows of ``moment`` refer to, and that are gone. Raises the exceptions of django.db."""
+    files, history = storage.database, History(storage.store, moment.timestamp())
+    names = {*names_in_rows(files, site_of(files))}
+    lost = {name for name in names if (holder := history.holder(name)) and holder.deleted != inf}
+    if lost:  # a file may be overwritten without a write to its row, so only the user knows which one is right
+        context.warn(
+            f"These files were deleted or replaced after the rows' last write: {_some(sorted(lost))}. To bring them "
+            f"back: manage.py raft files restore --to {written(moment)}"
+        )
+    missing = [name for name in names - lost if storage.store.find(name, ask_leader=False) is None]
     _tell_of_missing(context, files, sorted(missing), "their upload may not have been archived")
 
 

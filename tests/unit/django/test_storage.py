@@ -749,6 +749,15 @@ def test_a_restore_undoes_a_later_import_of_an_earlier_file(storage, tmp_path):
         assert content(storage, "a") == b"right"
 
 
+def test_a_restore_brings_back_a_file_that_was_imported_with_a_future_time(storage, tmp_path):
+    (tmp_path / "a").write_bytes(b"right")
+    os.utime(tmp_path / "a", (time.time() + 86400,) * 2)
+    command("import", str(tmp_path))
+    moment = time.time()
+    storage.delete("a")
+    assert History(storage.store, moment).restore(["a"]).revived == ["a"]
+
+
 def test_an_interrupted_import_continues(storage, media, monkeypatch):
     database = storage.store.database
     write = database.write
