@@ -112,9 +112,11 @@ class GroupStorage(Storage):
         def rename() -> str:
             return clean_name(self.get_available_name(*_requested.get((name, None))))
 
-        size = 0
-        with suppress(AttributeError, OSError):  # a stream does not know its size
-            size = content.size or 0
+        size, file = 0, getattr(content, "file", None)
+        # Django measures other streams by seeking to their end, from which a GzipFile of a download cannot return.
+        if "size" in vars(content) or isinstance(getattr(file, "raw", file), io.BytesIO | io.FileIO):
+            with suppress(AttributeError, OSError):  # a pipe does not know its size
+                size = content.size or 0
         pieces = (piece.encode() if isinstance(piece, str) else piece for piece in content.chunks())
         return self.store.save(clean_name(name), pieces, size=size, rename=None if self.allow_overwrite else rename)
 

@@ -4,6 +4,7 @@ Django's and Wagtail's own tests run with `make third-party`, and real crashes i
 """
 
 import asyncio
+import gzip
 import io
 import mimetypes
 import os
@@ -333,6 +334,15 @@ def test_a_file_above_the_limit_leaves_nothing(storage, make):
     storage.max_bytes += 1
     validate_size(ContentFile(DATA))
     assert storage.save("a", make()) == "a"
+
+
+def test_a_stream_that_can_only_seek_forward_is_saved_whole(storage):
+    reading, writing = os.pipe()
+    with os.fdopen(writing, "wb") as sender:
+        sender.write(gzip.compress(b"a download"))
+    with os.fdopen(reading, "rb") as download:
+        storage.save("a", gzip.GzipFile(fileobj=download))
+    assert storage.open("a").read() == b"a download"
 
 
 def test_content_that_cannot_be_read_leaves_nothing(storage):
