@@ -21,14 +21,22 @@ Hidden = frozenset[tuple[str, str]]
 
 NOTHING: Hidden = frozenset()
 _WELL_KNOWN = (
+    "account_emailconfirmation.key",
+    "allauth_idp_oidc_client.secret",
     "auth_user.password",
     "authtoken_token.key",
     "django_session.session_data",
     "django_session.session_key",
+    "mfa_authenticator.data",
     "oauth2_provider_accesstoken.token",
     "oauth2_provider_application.client_secret",
+    "oauth2_provider_devicegrant.device_code",
+    "oauth2_provider_devicegrant.user_code",
     "oauth2_provider_grant.code",
     "oauth2_provider_refreshtoken.token",
+    "openid_openidstore.secret",
+    "otp_email_emaildevice.token",
+    "otp_hotp_hotpdevice.key",
     "otp_static_statictoken.token",
     "otp_totp_totpdevice.key",
     "socialaccount_socialapp.secret",
@@ -36,6 +44,7 @@ _WELL_KNOWN = (
     "socialaccount_socialtoken.token_secret",
     "sqlite_stat4.sample",  # ANALYZE copies keys of indexes into it
     "token_blacklist_outstandingtoken.token",
+    "usersessions_usersession.session_key",
 )
 _FIELDS = {"AbstractBaseUser": ("password",), "AbstractBaseSession": ("session_key", "session_data")}
 
@@ -56,7 +65,7 @@ def hidden_columns() -> Hidden:
     for cache in settings.CACHES.values():  # sessions may be kept there
         if str(cache.get("BACKEND")).endswith(".DatabaseCache"):
             found |= {(str(cache["LOCATION"]), column) for column in ("cache_key", "value")}
-    return frozenset((table.lower(), column.lower()) for table, column in found)
+    return frozenset((table.strip('"').lower(), column.strip('"').lower()) for table, column in found)
 
 
 def needs_permission(what: str) -> Refused:

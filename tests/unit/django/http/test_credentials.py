@@ -151,3 +151,18 @@ def test_an_operator_can_name_more_columns(client: Client, node_config: NodeConf
 def test_the_table_of_a_projects_own_user_model_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(get_user_model()._meta, "db_table", "Shop_Customer")
     assert ("shop_customer", "password") in hidden_columns()
+
+
+def test_a_table_with_quotes_in_its_model_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(get_user_model()._meta, "db_table", '"user"')
+    monkeypatch.setattr(get_user_model()._meta.get_field("password"), "column", '"hash"')
+    assert ("user", "hash") in hidden_columns()
+
+
+def test_the_optional_apps_of_the_named_packages_are_covered() -> None:
+    assert hidden_columns() >= {
+        ("usersessions_usersession", "session_key"),
+        ("mfa_authenticator", "data"),
+        ("otp_hotp_hotpdevice", "key"),
+        ("oauth2_provider_devicegrant", "device_code"),
+    }
