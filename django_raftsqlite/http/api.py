@@ -229,7 +229,8 @@ class Api:
         except (OSError, NoSpace, OperationalError, apsw.Error) as error:
             return _plain(500, f"{logged('the backup failed', error)}\n")
         kind = "application/sql" if asking.query.get("fmt", "").lower() == "sql" else "application/octet-stream"
-        response = FileResponse(file, content_type=kind)
+        # Under ASGI, GZipMiddleware would compress each block alone, of which some clients keep only the first.
+        response = FileResponse(file, content_type=kind, headers={"Content-Encoding": "identity"})
         if isinstance(asking.http, ASGIRequest):  # there, Django would read a plain file into memory first
             response.streaming_content = _blocks(file)
         return response

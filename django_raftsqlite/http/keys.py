@@ -125,6 +125,7 @@ def _shown(entry: Entry) -> HttpResponse:
     else:
         response = HttpResponse(json.dumps(value, ensure_ascii=False), content_type=JSON)
     response["ETag"] = f'"{version}"'
+    response["Content-Encoding"] = "identity"  # compression would make the ETag weak, which If-Match never matches
     if ttl is not None:
         response["X-TTL"] = f"{ttl:.3f}"
     return response

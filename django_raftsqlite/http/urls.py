@@ -6,4 +6,4 @@ from django.urls import re_path
 
 from .views import serve
 
-urlpatterns = [re_path(r"^(?P<route>.*)$", serve)]
+urlpatterns = [re_path(r"^(?P<route>[\s\S]*)$", serve)]

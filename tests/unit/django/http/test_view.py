@@ -69,3 +69,12 @@ def test_without_users_nobody_is_answered(site: Client) -> None:
 def test_a_site_that_requires_a_login_sends_no_program_to_its_form(site: Client) -> None:
     with modify_settings(MIDDLEWARE={"append": "django.contrib.auth.middleware.LoginRequiredMiddleware"}):
         assert post(site, "SELECT 1", **EVA).status_code == 200
+
+
+@modify_settings(MIDDLEWARE={"prepend": "django.middleware.gzip.GZipMiddleware"})
+def test_compression_spoils_no_version_of_a_key_and_no_backup(site: Client) -> None:
+    key, headers = "/rqlite/keys/site/two%0Alines", {**EVA, "Accept-Encoding": "gzip"}
+    assert site.put(key, "long" * 100, headers=headers).status_code == 204
+    seen = site.get(key, headers=headers)["ETag"]
+    assert site.delete(key, headers={**headers, "If-Match": seen}).status_code == 204
+    assert b"".join(site.get("/rqlite/db/backup", headers=headers)).startswith(b"SQLite format 3")
