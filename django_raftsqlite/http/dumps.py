@@ -18,7 +18,8 @@ _VALUE = "iif(typeof({0}) = 'text', CAST({0} AS BLOB), quote({0}))"
 _SEARCHES = frozenset({"fts3", "fts4", "fts5"})
 _DERIVED = frozenset({"fts3tokenize", "fts4aux", "fts5vocab"})
 """Virtual tables that have no rows of their own."""
-_CONTENTLESS = re.compile(r"""[(,]\s*content\s*=\s*(''|""|``|\[\])\s*[,)]""", re.IGNORECASE)
+_CONTENT = re.compile(r"""[(,]content=(?:(''|""|``|\[\])[,)])?""", re.IGNORECASE)
+"""The option of a search index whose content is in another table. The group matches if there is none at all."""
 _ROWID = ("rowid", "_rowid_", "oid")
 _SQLITES = {
     "sqlite_sequence": ('DELETE FROM "sqlite_sequence" WHERE name IN ({});\n', "name, quote(name), quote(seq)"),
@@ -70,14 +71,19 @@ def _literal(value: bytes | str, encoding: str) -> str:
         return value
     value = value if encoding == "UTF-8" else value.decode(encoding, "surrogatepass").encode(errors="surrogatepass")
     text = value.decode(errors="replace")
-    return f"CAST(X'{value.hex()}' AS TEXT)" if "\0" in text or "\ufffd" in text else apsw.format_sql_value(text)
+    if "\0" in text or "\ufffd" in text:
+        return f"CAST(X'{value.hex()}' AS TEXT)"
+    literal = apsw.format_sql_value(text).replace("\r\n", "\ufffd\n")  # the shell drops a CR at the end of a line
+    return f"replace({literal},char(65533),char(13))" if "\r\n" in text else literal
 
 
-def _rows(connection: SQLiteConnection, name: str, *, rowids: bool, always: bool = False) -> Iterator[str]:
-    """Yield an INSERT for each row. It names the rowid if SQLite would choose another one, or ``always``."""
+def _rows(connection: SQLiteConnection, name: str, *, rowids: bool, kind: str = "", only: str = "") -> Iterator[str]:
+    """Yield an INSERT for each row. It names the rowid if SQLite would choose another, or for a ``kind``."""
     table = quoted(name)
     described: Any = connection.execute("SELECT name, pk, hidden FROM pragma_table_xinfo(?)", (name,)).fetchall()
     columns = [quoted(column) for column, _, hidden in described if not hidden]
+    if kind == "fts4" and described[-1][0] != "__langid":  # the hidden column of the option `languageid`
+        columns.append(quoted(described[-1][0]))
     taken = {column.lower() for column, _, _ in described}
     rowid = next((each for each in _ROWID if each not in taken), None) if rowids else None
     key_index = connection.execute("SELECT 1 FROM pragma_index_list(?) WHERE origin = 'pk'", (name,)).fetchall()
@@ -85,11 +91,11 @@ def _rows(connection: SQLiteConnection, name: str, *, rowids: bool, always: bool
         rowid = None
     values = ", ".join(_VALUE.format(column) for column in columns)
     order = f"ORDER BY {rowid}" if rowid else ""
-    rows: Any = connection.execute(f"SELECT {rowid or 'NULL'}, {values} FROM {table} {order}")
+    rows: Any = connection.execute(f"SELECT {rowid or 'NULL'}, {values} FROM {table} {only} {order}")
     expected, encoding = 1, connection.pragma("encoding")
     for number, *stored in rows:
         row = (_literal(value, encoding) for value in stored)
-        if rowid is None or (number == expected and not always):
+        if rowid is None or (number == expected and not kind):
             yield f"INSERT INTO {table} VALUES({','.join(row)});\n"
         else:
             yield f"INSERT INTO {table}({rowid},{','.join(columns)}) VALUES({number},{','.join(row)});\n"
@@ -100,11 +106,14 @@ def _virtual_rows(connection: SQLiteConnection, name: str, sql: str) -> Iterator
     words = list(tokens(sql))
     using = next(place for place, word in enumerate(words) if word.text.upper() == "USING")
     module = words[using + 1].name.lower()
-    if module in _SEARCHES and _CONTENTLESS.search("".join(word.text for word in words)):
+    content = _CONTENT.search("".join(word.text for word in words)) if module in _SEARCHES else None
+    if content and content[1]:
         raise Refused(f"the search index {name} has no content that can be dumped as SQL: use a SQLite file instead")
     if module == "fts5":
         settings = f"SELECT quote(k), quote(v) FROM {quoted(f'{name}_config')} WHERE k != 'version'"
         for key, value in connection.execute(settings).fetchall():
             yield f"INSERT INTO {quoted(name)}({quoted(name)},rank) VALUES({key!s},{value!s});\n"
     if module not in _DERIVED:
-        yield from _rows(connection, name, rowids=module in _SEARCHES, always=True)
+        is_listed = content and connection.table_exists("main", f"{name}_docsize")  # it may index only some rows
+        only = f"WHERE +rowid IN (SELECT rowid FROM {quoted(f'{name}_docsize')})" if is_listed else ""
+        yield from _rows(connection, name, rowids=module in {*_SEARCHES, "geopoly"}, kind=module, only=only)

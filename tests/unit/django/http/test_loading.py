@@ -172,6 +172,33 @@ def test_what_the_real_shell_dumps_loads_with_its_search_results(client: Client)
     assert client.rows("SELECT count(*) FROM book JOIN writer ON writer = id") == [[3]]
 
 
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("sqlite3"), reason="the sqlite3 shell is not installed: apt-get install sqlite3")
+def test_our_dump_keeps_carriage_returns_in_the_real_shell(client: Client) -> None:
+    text = "it's\r\nfrom a form\r\r\n\r"
+    client.execute("CREATE TABLE t(x)", ["INSERT INTO t VALUES(?)", text])
+    script = client.ask("GET", "/db/backup?fmt=sql&tables=t").body + b"SELECT hex(x) FROM t;"
+    assert bytes.fromhex(subprocess.check_output(["sqlite3", "-bail"], input=script).decode()) == text.encode()
+
+
+@pytest.mark.parametrize(
+    ("module", "row", "condition"),
+    [
+        ("fts5(body, content=doc)", "(rowid, body) VALUES(7, 'pears'), (8, 'gone')", "v MATCH 'pears'"),
+        ("fts4(body, content=doc)", "(rowid, body) VALUES(7, 'pears')", "v MATCH 'pears'"),
+        ("fts4(body, languageid=tongue)", "(rowid, body, tongue) VALUES(7, 'a', 2)", "v MATCH 'a' AND tongue = 2"),
+        ("geopoly()", "(rowid, _shape) VALUES(7, '[[0,0],[1,0],[0,1],[0,0]]')", "true"),
+    ],
+)
+def test_a_dumped_index_finds_the_same_rows(client: Client, module: str, row: str, condition: str) -> None:
+    client.execute("CREATE TABLE doc(body)", "INSERT INTO doc(rowid, body) VALUES(6, 'secret pears'), (7, 'pears')")
+    client.execute(f"CREATE VIRTUAL TABLE v USING {module}", f"INSERT INTO v{row}")
+    dump = client.ask("GET", "/db/backup?fmt=sql").body
+    drop_all(client)
+    assert load(client, dump) is None
+    assert client.rows(f"SELECT rowid FROM v WHERE {condition}") == [[7]]
+
+
 def test_the_shells_dump_of_a_search_index_loads(client: Client) -> None:
     """The shell writes a virtual table into `sqlite_schema`, and then fills the index's own tables."""
     with closing(apsw.Connection(":memory:")) as source:
