@@ -1,6 +1,6 @@
 """The rows that REPLACE deletes from a watched table without firing a trigger (https://sqlite.org/lang_conflict.html).
 
-The change feed cannot name such a row if it collided on another key than its primary key, so its consumers reload.
+The change feed cannot name such a row unless the new row has the very same primary key, so its consumers reload.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from ..service_tables import CHANGES, NEWEST, NOT_DERIVED, WATCHED
 from ..text import folded, replaces, target_table, tokens
 
 _WATCHED = f"""SELECT lower(name), sql,
-    EXISTS (SELECT 1 FROM pragma_index_list(own.name) WHERE "unique" AND origin <> 'pk')
+    EXISTS (SELECT 1 FROM pragma_index_list(own.name) AS list, pragma_index_xinfo(list.name)
+        WHERE "unique" AND key AND (origin <> 'pk' OR upper(coll) <> 'BINARY'))
     FROM sqlite_schema AS own WHERE type = 'table'
     AND lower(name) IN (SELECT lower(tbl_name) FROM sqlite_schema WHERE name GLOB '{CHANGES}_on_*')"""
 _TRIGGERS = f"SELECT sql FROM sqlite_schema WHERE type = 'trigger' AND {NOT_DERIVED}"

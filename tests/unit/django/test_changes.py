@@ -353,6 +353,15 @@ def test_a_row_that_replace_deletes_for_another_unique_key_leads_to_a_reload(row
     assert news(row) == []
 
 
+def test_a_key_that_replace_spells_differently_leads_to_a_reload(state):
+    key = models.CharField(primary_key=True, max_length=9, db_collation="NOCASE")
+    word = migrate(state, migrations.CreateModel("Word", [("text", key)]), Watch("Word")).apps.get_model("place.Word")
+    word.objects.create(text="a")
+    news(word)
+    sql("REPLACE INTO place_word VALUES ('A')")
+    assert news(word) == ["missed"]
+
+
 def test_a_replace_that_can_hide_no_deletion_leads_to_no_reload(row):
     sql(REPLACING)
     sql(UNIQUE)
