@@ -198,9 +198,9 @@ class Gateway:
         return self._node.hosting
 
     def is_in_transaction(self) -> bool:
-        """Return whether any thread of this process has a write transaction open. This calls :meth:`status`."""
-        here = (self.config.address, os.getpid())
-        return any((each["node"], each["process"]) == here for each in self.status()["transactions"])
+        """Return whether this process has a write transaction open, apart from a batch. This calls :meth:`status`."""
+        here, found = (self.config.address, os.getpid()), self.status()["transactions"]
+        return any((each["node"], each["process"]) == here and each["thread"] != batches.THREAD for each in found)
 
     def has_log_time(self) -> bool:
         """Return whether the cluster's protocol version lets writes call `raftsqlite_time()`. This reads the file."""

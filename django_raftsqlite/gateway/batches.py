@@ -63,6 +63,7 @@ STALLED_SECONDS = 0.5
 TOLD_EVERY = 10.0
 """The minimum number of seconds between two log messages about dropped writes."""
 
+THREAD = "raftsqlite-batches"
 _REFUSED = CONTROL | {"SAVEPOINT", "RELEASE"}
 OUTAGES = (Unavailable, LeaseTimeout, CommitOutcomeUnknown, HostLost)
 """The errors that are caused by the state of the cluster, not by the statement."""
@@ -238,7 +239,7 @@ class Sender:
         return self.closed or not full or not self._waiting
 
     def _start(self) -> None:
-        thread = threading.Thread(target=self._work, name="raftsqlite-batches", daemon=True)
+        thread = threading.Thread(target=self._work, name=THREAD, daemon=True)
         start_thread(thread)
         self._thread = thread
         if multiprocessing.parent_process() is not None:

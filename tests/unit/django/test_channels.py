@@ -25,6 +25,7 @@ from django_raftsqlite.channels import GroupLayer, outbox
 from django_raftsqlite.channels.inbox import Inbox
 from django_raftsqlite.exceptions import Unavailable
 from django_raftsqlite.gateway import Gateway, gateway
+from django_raftsqlite.gateway import batches as queues
 from django_raftsqlite.gateway.relay import Relay
 from tests.support.deadlines import scaled
 
@@ -279,6 +280,27 @@ async def test_a_cancelled_receive_loses_nothing(named: bool) -> None:
         await asyncio.wait([task])
         got.append((await layer.receive(channel) if task.cancelled() else task.result())["n"])
     assert got == list(range(20))
+
+
+def test_a_job_waits_for_its_first_message_while_the_table_is_created(monkeypatch: pytest.MonkeyPatch) -> None:
+    asked, created = threading.Event(), threading.Event()
+    real_run, real_status = queues.run_together, Gateway.is_in_transaction
+
+    def create(connection: Any, work: Callable[[], object], deadline: float) -> None:
+        real_run(connection, lambda: (work(), created.set(), asked.wait(scaled(5))), deadline)
+
+    def is_in_transaction(node: Gateway) -> bool:
+        created.wait(scaled(5))
+        answers.append(real_status(node))
+        asked.set()
+        return answers[-1]
+
+    answers: list[bool] = []
+    monkeypatch.setattr(queues, "run_together", create)
+    monkeypatch.setattr(Gateway, "is_in_transaction", is_in_transaction)
+    async_to_sync(GroupLayer().group_send)("room", {"n": 1})
+    assert answers == [False]
+    assert gateway("default").rows("SELECT target FROM raftsqlite_channels") == [("room",)]
 
 
 def test_a_send_within_a_transaction_returns_and_arrives_after_it(monkeypatch: pytest.MonkeyPatch) -> None:
