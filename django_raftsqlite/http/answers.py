@@ -46,7 +46,8 @@ _SAID: dict[type[Exception], str] = {
     WriteAborted: "not written: no member could apply the write, so the cluster aborted it",
 }
 _INTERNAL = "the node has an internal error"
-_OF_THE_STATEMENT = (Refused, ProgrammingError, NotSupportedError, DataError, ValueError, TypeError, OverflowError)
+MISTAKES = (Refused, ProgrammingError, NotSupportedError, DataError, ValueError, TypeError, OverflowError)
+"""Errors of a statement that has written nothing, and may not have left this node."""
 
 _TYPES: dict[type, str] = {int: "integer", float: "real", str: "text", bytes: "text"}
 _TIMES = frozenset({"date", "datetime", "timestamp"})
@@ -96,7 +97,7 @@ class StatementOutcome(NamedTuple):
 
 def is_of_the_statement(error: Exception) -> bool:
     """Return whether an error is about the client's own statement, so that the client may read its text."""
-    known = isinstance(error, _OF_THE_STATEMENT) or hasattr(error, "sqlite_errorcode")
+    known = isinstance(error, MISTAKES) or hasattr(error, "sqlite_errorcode")
     return known and not isinstance(error, OUTAGES)
 
 

@@ -35,7 +35,7 @@ from .keys import answer_key, refuse_conditions
 from .limits import MAX_WAIT_SECONDS, MIB, Refused
 from .nodes import VERSION, members_of, readiness, status_of
 from .parsing import BadRequest, Options, parse_options, parse_statements
-from .repeated import AnsweredBefore, OtherRequest, Repeatable
+from .repeated import AnsweredBefore, Repeatable
 from .running import Numbers, RequestRunner
 from .scripts import read_script
 from .sessions import StaleRead, catch_up, hand_out, seen_by
@@ -133,7 +133,7 @@ class Api:
         repeatable = route.answer in {Api.query, Api.request} or (route.answer is Api.execute and not options.queue)
         if "Idempotency-Key" in request.headers and request.method == "POST" and not repeatable:
             raise BadRequest(
-                "Idempotency-Key works only with /db/execute and /db/request, without ?queue. For a key, use If-Match"
+                "Idempotency-Key works only with PUT, DELETE, /db/execute and /db/request, without ?queue"
             )
         try:
             answer = route.answer(self, ApiRequest(request, Gateway.open(self._config), user, path, query, options))
@@ -168,12 +168,11 @@ class Api:
 
     def _run(self, asking: ApiRequest, *, tables: bool) -> HttpResponse:
         body = read_body(asking.http)
-        runner, key = self._runner(asking, body), asking.http.headers.get("Idempotency-Key")
+        runner = self._runner(asking, body)
         units = runner.units(parse_statements(body, asking.http.headers.get("Content-Type", "")))
-        if key is None:
+        if "Idempotency-Key" not in asking.http.headers:
             return _tell(asking, runner.run(units, tables=tables))
-        said = (str(asking.http.method).encode(), asking.http.get_full_path().encode(), body)
-        once = Repeatable(asking.node, asking.user, key, *said)
+        once = Repeatable(asking.node, asking.user, asking.http, body)
         told: list[bytes] = []
 
         def keep(connection: Any, answers: list[StatementOutcome]) -> None:
@@ -186,8 +185,6 @@ class Api:
             response = _indexed(asking, json.loads(before.args[0]))
             response["Idempotency-Replayed"] = "true"
             return response
-        except OtherRequest:
-            return _plain(422, "this Idempotency-Key was already used for a different request\n")
         except CommitOutcomeUnknown as error:
             return _try_again(f"{logged('outcome unknown: send it again with the same key', error)}\n")
         failed = any(isinstance(each.found, Exception) for each in answers)
@@ -271,9 +268,12 @@ class Api:
         ):
             return _plain(401, "")
         try:
+            body, once = read_body(asking.http), None
             if method == "GET":
                 catch_up(asking.node, asking.options, self._config.timeout)
-            return answer_key(self._alias, path, asking.http, read_body(asking.http), asking.options.ttl)
+            elif "Idempotency-Key" in asking.http.headers:
+                once = Repeatable(asking.node, asking.user, asking.http, body)
+            return answer_key(self._alias, path, asking.http, body, asking.options.ttl, once=once)
         except CommitOutcomeUnknown as error:  # here, clients go by the status alone
             return _plain(504, f"{explain(error)}\n")
 

@@ -7,15 +7,19 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
-from django.db import DataError, Error
+from django.db import DataError, Error, IntegrityError, connections, transaction
 from django.http import HttpRequest, HttpResponse, JsonResponse
 
 from ..consistency import reads
+from ..errors import TransactionConflict
 from ..keys import Entry, Namespace, from_json, to_json
+from ..retrying import retry
 from .parsing import BadRequest
+from .repeated import AnsweredBefore, Repeatable
 
 JSON = "application/json"
 BYTES = "application/octet-stream"
@@ -29,7 +33,9 @@ _OTHERS = ("If-Modified-Since", "If-Unmodified-Since", "If-Range")
 _TAG = re.compile(r'(W/)?"([!#-~]*)"|(\d+|\*)', re.ASCII)
 
 
-def answer_key(alias: str, path: str, request: HttpRequest, body: bytes, ttl: float | None) -> HttpResponse:
+def answer_key(
+    alias: str, path: str, request: HttpRequest, body: bytes, ttl: float | None, *, once: Repeatable | None
+) -> HttpResponse:
     """Read, write, increment or remove a key, or list keys. Reads are local: the caller has caught up.
 
     Raises BadRequest, and the driver's errors.
@@ -45,7 +51,12 @@ def answer_key(alias: str, path: str, request: HttpRequest, body: bytes, ttl: fl
                 return _read(namespace, key, request)
         if request.method == "POST":
             return JsonResponse(namespace.incr(key, _step(request), ttl=ttl), safe=False)
-        return _write(namespace, key, request, body, ttl)
+        write = partial(_write, namespace, key, request, body, ttl)
+        if once is None:
+            return write()
+        once.node.read_barrier(timeout=once.node.config.timeout)
+        # A repetition that runs at the same time fails on the stored answer, and then finds it.
+        return retry(ATTEMPTS, (TransactionConflict, IntegrityError), using=alias)(_write_once)(alias, once, write)
     except (DataError, TypeError, ValueError) as error:
         raise BadRequest(str(error)) from error
     except Error as error:
@@ -92,6 +103,19 @@ def _write(namespace: Namespace, key: str, request: HttpRequest, body: bytes, tt
     raise BadRequest(
         "nothing was written, since other clients keep changing the key: send the request again", status=409
     )
+
+
+def _write_once(alias: str, once: Repeatable, write: Callable[[], HttpResponse]) -> HttpResponse:
+    """Write in one transaction with the request's answer, which consists of its headers."""
+    connection = connections[alias]
+    with transaction.atomic(alias), connection.wrap_database_errors:
+        try:
+            once.look(connection.connection)
+        except AnsweredBefore as before:
+            return HttpResponse(status=204, headers={**json.loads(before.args[0]), "Idempotency-Replayed": "true"})
+        if (response := write()).status_code < 300:
+            once.keep(connection.connection, json.dumps(dict(response.headers)).encode())
+        return response
 
 
 def _step(request: HttpRequest) -> int:

@@ -109,6 +109,6 @@ def _select(
         if isinstance(error, apsw.ReadOnlyError):
             raise Refused("attempt to change database via query operation") from error
         if isinstance(error, UnicodeDecodeError):
-            raise Refused("a text in the answer is not valid UTF-8: select CAST(... AS BLOB) instead") from error
+            raise Refused("a text in the answer is not valid UTF-8: select hex(...) instead") from error
         raised = over_limit(error) or from_reader(error)
         raise raised from (None if raised is error else error)

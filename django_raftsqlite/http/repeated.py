@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import hashlib
 
+from django.http import HttpRequest
+
 from ..gateway import Connection, Gateway, OwnTable
 from ..gateway.batches import require_results
 from .limits import LONGEST_KEY, MIB, MOST_KEPT, Refused
@@ -30,29 +32,26 @@ class AnsweredBefore(Ended):
     """The request has already taken effect. The argument is its original answer."""
 
 
-class OtherRequest(Ended):
-    """Another request had this key."""
-
-
 class Repeatable:
-    """A user's request with an idempotency key, whose content is ``said``."""
+    """A user's request with an idempotency key."""
 
-    def __init__(self, node: Gateway, user: str, key: str, *said: bytes) -> None:
+    def __init__(self, node: Gateway, user: str, request: HttpRequest, body: bytes) -> None:
         """Create the table if needed. Raises BadRequest, and a write's errors."""
-        if not 0 < len(key) <= LONGEST_KEY:
+        if not 0 < len(key := request.headers["Idempotency-Key"]) <= LONGEST_KEY:
             raise BadRequest(f"an Idempotency-Key must have 1 to {LONGEST_KEY} characters")
         if not node.rows(_TABLE.lookup):
             require_results(node.batches.execute(_TABLE.statements))
         digest = hashlib.sha256()
-        for part in said:
+        for part in (str(request.method).encode(), request.get_full_path().encode(), body):
             digest.update(len(part).to_bytes(8, "big") + part)
         self.node, self.name, self.asked = node, (user, key), digest.digest()
 
     def look(self, connection: Connection) -> None:
-        """Raise AnsweredBefore or OtherRequest if the key is known."""
+        """Raise AnsweredBefore if the key is known, or BadRequest if another request had it."""
         found = connection.execute(f"SELECT asked, answer FROM {ANSWERS} WHERE user = ? AND key = ?", self.name)
         for asked, answer in found.fetchall():
-            raise AnsweredBefore(answer) if asked == self.asked else OtherRequest
+            reused = BadRequest("this Idempotency-Key was already used for a different request", status=422)
+            raise AnsweredBefore(answer) if asked == self.asked else reused
 
     def keep(self, connection: Connection, answer: bytes) -> None:
         """Store the answer, and delete expired ones. Raises Refused."""
@@ -62,6 +61,13 @@ class Repeatable:
             )
         # Not the newest entry's time: in a quiet cluster, that may be more than a day ago.
         now = self.node.log_time(writes=True)
-        # Before a restore, log time was another one.
-        connection.execute(f"DELETE FROM {ANSWERS} WHERE time < ? OR time > ?", (now - DAY_MS, now + DAY_MS))
+        # Before a restore, log time may have been another one. So all answers stay for the first day of a lineage,
+        # whose beginning is in the row without a key.
+        first = ("", "", self.node.position().lineage)
+        found = connection.execute(f"SELECT time FROM {ANSWERS} WHERE (user, key, asked) = (?, ?, ?)", first)
+        if (since := found.fetchone()) is None:
+            connection.execute(f"REPLACE INTO {ANSWERS} VALUES (?, ?, ?, x'', ?)", (*first, now))
+        elif since[0] < now - DAY_MS:
+            expired = f"DELETE FROM {ANSWERS} WHERE (time < ? OR time > ?) AND key <> ''"
+            connection.execute(expired, (now - DAY_MS, now + DAY_MS))
         connection.execute(f"INSERT INTO {ANSWERS} VALUES (?, ?, ?, ?, ?)", (*self.name, self.asked, answer, now))

@@ -16,10 +16,10 @@ from ..gateway import Connection, Counts, Gateway, Result, may_count
 from ..gateway import Ended as EndedByNode
 from ..gateway.batches import Answer, Limit, count_dropped, ended_after, run, run_together
 from ..sqlite.text import traits
-from .answers import OUTAGES, StatementOutcome, Table, Written, encode_rows, logged, types_of
+from .answers import MISTAKES, OUTAGES, StatementOutcome, Table, Written, encode_rows, logged, types_of
 from .credentials import Hidden, masked, needs_permission
 from .limits import MAX_WAIT_SECONDS, SLOWEST, OverLimit, Refused, Room, overdue, time_limit
-from .parsing import ClientStatement, Options, Unit, is_unbounded, units_of
+from .parsing import BadRequest, ClientStatement, Options, Unit, is_unbounded, units_of
 from .reading import read
 from .rehearsal import Planned, rehearse
 from .scripts import Script
@@ -157,7 +157,7 @@ class RequestRunner:
                 connection.execute("PRAGMA foreign_keys = OFF")
             run_together(connection, work, monotonic() + self._timeout)
             self._fresh = True
-        except (*OUTAGES, Ended):
+        except (*OUTAGES, Ended, BadRequest):
             raise
         except Exception as error:
             raise_if_interruption(error)
@@ -310,11 +310,11 @@ class RequestRunner:
         began = monotonic()
         asked = [(part, unit.values) for unit in units for part in unit.parts]
         try:
-            answers = iter(self._node.batches.execute(asked, atomic=atomic, timeout=self._timeout))
+            given = self._node.batches.execute(asked, atomic=atomic, timeout=self._timeout)
         except WriteAborted as error:  # nothing of them was kept
-            answers = iter([error] * len(asked))
-        self._fresh = True
-        seconds = (monotonic() - began) / len(units)
+            given = [error] * len(asked)
+        self._fresh |= not all(isinstance(answer, MISTAKES) for answer in given)
+        answers, seconds = iter(given), (monotonic() - began) / len(units)
         told = []
         for unit in units:
             found = [answer for _, answer in zip(unit.parts, answers, strict=False)]

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
+from uuid import uuid4
 
 import pytest
 from django.db import connections
@@ -149,3 +152,19 @@ def test_keys_are_counted_up_and_listed(api: Api) -> None:
     Namespace("counts").set_many({"a2": 1, "b": 1})
     assert client.ask("GET", "/keys/counts/?prefix=a").json == ["a1", "a2"]
     assert client.ask("GET", "/keys/counts/?after=a1").json == ["a2", "b"]
+
+
+@pytest.mark.setups("postgresql", "sqlite")
+def test_a_repeated_put_or_delete_leaves_a_newer_value(api: Api) -> None:
+    client, names = Client(api), Namespace("once")
+    put = partial(client.ask, "PUT", "/keys/once/a", b"old", Idempotency_Key=f"put {uuid4()}")
+    delete = partial(client.ask, "DELETE", "/keys/once/a", Idempotency_Key=f"delete {uuid4()}")
+    assert delete().status == 404
+    with ThreadPoolExecutor(3) as threads:
+        answers = [*threads.map(lambda _: put(), range(3))]
+    assert delete().status == 204
+    assert names.get("a") is None
+    names.set("a", "new")
+    assert (delete().status, put().headers["Idempotency-Replayed"], names.get("a")) == (204, "true", "new")
+    assert len({(answer.status, answer.headers["ETag"]) for answer in [*answers, put()]}) == 1
+    assert client.ask("PUT", "/keys/once/a", b"other", **put.keywords).status == 422

@@ -19,7 +19,7 @@ from django.test import override_settings
 
 from django_raftsqlite import tokens
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, LeaseTimeout, Unavailable, WriteAborted
-from django_raftsqlite.gateway import batches
+from django_raftsqlite.gateway import Gateway, batches
 from django_raftsqlite.gateway.batches import Sender
 from django_raftsqlite.http import bodies, limits, parsing, repeated, running, users
 from django_raftsqlite.http.api import Api
@@ -404,11 +404,6 @@ def test_a_write_that_would_run_again_refuses_the_key(client: Client, asked: str
     assert answer.status == 400 and b"Idempotency-Key" in answer.body
 
 
-def test_put_and_delete_accept_the_key_of_a_client_that_always_sends_one(client: Client) -> None:
-    assert client.ask("PUT", "/keys/a/b", b"1", Content_Type="text/plain", Idempotency_Key="1").status < 300
-    assert client.ask("DELETE", "/keys/a/b", b"", Idempotency_Key="2").status < 300
-
-
 def test_users_have_keys_of_their_own(node_config: NodeConfig, client: Client, tmp_path: Path) -> None:
     client.execute("CREATE TABLE t(x)")
     people = [{"username": name, "password": name, "perms": ["all"]} for name in ("eva", "max")]
@@ -437,6 +432,32 @@ def test_answers_are_forgotten_after_a_day(client: Client, monkeypatch: pytest.M
     monkeypatch.undo()
     client.post("/db/execute", insert, Idempotency_Key="old")
     assert client.rows("SELECT count(*) FROM t") == [[3]]
+
+
+@pytest.mark.parametrize("days", [-30, 30])
+def test_answers_outlive_a_restore_into_a_cluster_of_another_age(
+    client: Client, node_config: NodeConfig, monkeypatch: pytest.MonkeyPatch, days: int
+) -> None:
+    client.execute("CREATE TABLE t(x)")
+    client.post("/db/execute", "INSERT INTO t VALUES(1)", Idempotency_Key=f"order {days}")
+    node = Gateway.open(node_config)
+    now, position = node.log_time() + days * repeated.DAY_MS, node.position()
+    monkeypatch.setattr(Gateway, "log_time", lambda *_, **__: now)
+    monkeypatch.setattr(Gateway, "position", lambda _: position._replace(lineage=b"%d" % days))
+    for key in ("first", "second"):
+        client.post("/db/execute", "DELETE FROM t WHERE x = 0", Idempotency_Key=f"{key} {days}")
+    client.post("/db/execute", "INSERT INTO t VALUES(1)", Idempotency_Key=f"order {days}")
+    assert client.rows("SELECT count(*) FROM t") == [[1]]
+
+
+@pytest.mark.parametrize("mistake", [["INSERT INTO t VALUES(?)", 1, 2], ["INSERT INTO t VALUES(?)", "\ud83d"]])
+def test_a_read_catches_up_after_a_write_that_was_never_sent(
+    client: Client, monkeypatch: pytest.MonkeyPatch, mistake: list[Any]
+) -> None:
+    client.execute("CREATE TABLE t(x)")
+    monkeypatch.setattr(Gateway, "read_barrier", lambda *_, **__: client.execute("INSERT INTO t VALUES('earlier')"))
+    failed, found = client.post("/db/request", mistake, "SELECT x FROM t").results
+    assert "error" in failed and found["values"] == [["earlier"]]
 
 
 # Limits
