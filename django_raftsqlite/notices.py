@@ -19,7 +19,6 @@ from functools import partial
 from math import inf
 from typing import Any, NamedTuple
 
-import apsw
 from asgiref.sync import sync_to_async
 from django.core.serializers.json import DjangoJSONEncoder
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
@@ -233,14 +232,9 @@ def _newest(using: str) -> _Place:
 
 def _read_newest(connection: SQLiteConnection) -> _Place:
     """Return the place of the newest notice on this node, whose number is 0 before the first one."""
-    lineage = Gateway.lineage(connection)
-    try:
-        rows: Any = connection.execute("SELECT max(id) FROM raftsqlite_notices").fetchall()
-    except apsw.SQLError as error:
-        if not _TABLE.is_missing(error):
-            raise
-        return _Place(lineage, 0)
-    return _Place(lineage, rows[0][0] or 0)
+    lineage = Gateway.lineage(connection)  # which also makes SQLite read the snapshot's schema
+    exists = connection.table_exists("main", _TABLE.name)
+    return _Place(lineage, connection.execute(f"SELECT ifnull(max(id), 0) FROM {_TABLE.name}").get if exists else 0)
 
 
 def _read_channels(connection: SQLiteConnection, last: _Place | None, newest: _Place) -> set[str] | None:

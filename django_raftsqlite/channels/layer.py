@@ -21,7 +21,8 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, OperationalError, connections
 
 from ..common.clock import monotonic
-from ..exceptions import Error, Unavailable
+from ..errors import Unavailable
+from ..exceptions import Error
 from ..gateway import Gateway, gateway
 from ..gateway.batches import STALLED_SECONDS, count_dropped, require_results
 from ..gateway.connections import has_node
@@ -125,9 +126,7 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
         row = _row(Kind.DIRECT, channel, process.outbox.new_id(), self.expiry, body)
         try:
             await self._write(process, table.INSERT, row, channel=channel)
-        except OperationalError as error:
-            if not isinstance(error.__cause__, Unavailable):
-                raise
+        except Unavailable as error:
             raise ChannelFull(channel) from error
 
     async def receive(self, channel: str) -> Message:
@@ -186,9 +185,7 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
         row = _row(Kind.GROUP, group, process.outbox.new_id(), self.expiry, body)
         try:
             await self._write(process, table.INSERT, row)
-        except OperationalError as error:
-            if not isinstance(error.__cause__, Unavailable):
-                raise
+        except Unavailable as error:
             count_dropped(process.node, error)
 
     async def flush(self) -> None:

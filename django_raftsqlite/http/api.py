@@ -173,31 +173,22 @@ class Api:
         if "Idempotency-Key" not in asking.http.headers:
             return _tell(asking, runner.run(units, tables=tables))
         once = Repeatable(asking.node, asking.user, asking.http, body)
-        told: list[bytes] = []
 
         def keep(connection: Any, answers: list[StatementOutcome]) -> None:
-            told[:] = [encode(_answer_of(asking, answers))]
-            once.keep(connection, told[0])
+            once.keep(connection, encode(_answer_of(asking, answers)))
 
         try:
-            answers = runner.transact(units, once.look, keep)
+            return _tell(asking, runner.transact(units, once.look, keep))
         except AnsweredBefore as before:
             response = _indexed(asking, json.loads(before.args[0]))
             response["Idempotency-Replayed"] = "true"
             return response
         except CommitOutcomeUnknown as error:
             return _try_again(f"{logged('outcome unknown: send it again with the same key', error)}\n")
-        failed = any(isinstance(each.found, Exception) for each in answers)
-        return _tell(asking, answers) if failed else _indexed(asking, json.loads(told[0]))
 
     def _queue(self, asking: ApiRequest) -> HttpResponse:
         body = read_body(asking.http)
-        try:
-            asked = parse_statements(body, asking.http.headers.get("Content-Type", ""))
-        except BadRequest as error:
-            if not (asking.options.wait and str(error) == "no statements"):
-                raise
-            asked = []
+        asked = parse_statements(body, asking.http.headers.get("Content-Type", ""), may_be_empty=asking.options.wait)
         try:
             runner = self._runner(asking, body)
             runner.queue(runner.units(asked))

@@ -102,7 +102,7 @@ def _duration(query: Mapping[str, str], name: str) -> float | None:
     return sum(float(number) * _UNITS[unit] for number, unit in found) or None
 
 
-def parse_statements(body: bytes, content_type: str) -> list[ClientStatement]:
+def parse_statements(body: bytes, content_type: str, *, may_be_empty: bool = False) -> list[ClientStatement]:
     """Parse a body: a JSON list of statements, each alone or in a list with its values, or plain SQL text.
 
     Raises BadRequest.
@@ -122,7 +122,7 @@ def parse_statements(body: bytes, content_type: str) -> list[ClientStatement]:
         raise BadRequest("invalid JSON body") from None
     if not isinstance(found, list):
         raise BadRequest("invalid request")
-    if not found:
+    if not (found or may_be_empty):
         raise BadRequest("no statements")
     if len(found) > MOST_STATEMENTS:
         raise BadRequest(f"there are more than {MOST_STATEMENTS} statements: send them in several requests")

@@ -101,8 +101,6 @@ def _select(
             declared = [(each[1] or "").lower() for each in columns]
             yield from encode_rows(names, declared, chain(first, cursor), options, room)
         return Table(names, types_of(declared, first), [])
-    except Refused:
-        raise
     except Exception as error:
         if rules.refusal is not None:
             raise Refused(rules.refusal) from error

@@ -14,7 +14,6 @@ from ..gateway import Connection, Gateway, OwnTable
 from ..gateway.batches import require_results
 from .limits import LONGEST_KEY, MIB, MOST_KEPT, Refused
 from .parsing import BadRequest
-from .running import Ended
 from .statements import ANSWERS
 
 DAY_MS = 24 * 3600 * 1000
@@ -28,7 +27,7 @@ _TABLE = OwnTable(
 )
 
 
-class AnsweredBefore(Ended):
+class AnsweredBefore(Exception):
     """The request has already taken effect. The argument is its original answer."""
 
 

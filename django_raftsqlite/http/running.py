@@ -12,8 +12,7 @@ from itertools import groupby
 from ..common.clock import monotonic
 from ..common.interruptions import InternalTimeoutError, is_done, raise_if_interruption
 from ..exceptions import CommitOutcomeUnknown, WriteAborted
-from ..gateway import Connection, Counts, Gateway, Result, may_count
-from ..gateway import Ended as EndedByNode
+from ..gateway import Connection, Counts, Ended, Gateway, Result, may_count
 from ..gateway.batches import Answer, Limit, count_dropped, ended_after, run, run_together
 from ..sqlite.text import traits
 from .answers import MISTAKES, OUTAGES, StatementOutcome, Table, Written, encode_rows, logged, types_of
@@ -22,16 +21,13 @@ from .limits import MAX_WAIT_SECONDS, SLOWEST, OverLimit, Refused, Room, overdue
 from .parsing import BadRequest, ClientStatement, Options, Unit, is_unbounded, units_of
 from .reading import read
 from .rehearsal import Planned, rehearse
+from .repeated import AnsweredBefore
 from .scripts import Script
 from .sessions import catch_up
 from .statements import Checked, describe
 from .workers import in_worker
 
 _ORPHANS = "PRAGMA foreign_key_check"
-
-
-class Ended(Exception):
-    """Raised within :meth:`RequestRunner.transact` to roll the transaction back."""
 
 
 class Numbers:
@@ -56,7 +52,7 @@ def _why_dropped(answers: Sequence[Answer]) -> Exception | None:
 @contextmanager
 def _limited(connection: Connection, seconds: float) -> Iterator[None]:
     """Limit the open transaction to ``seconds``. Raises Refused."""
-    with ended_after(connection, seconds, "the time limit of the HTTP API") as late, suppress(EndedByNode):
+    with ended_after(connection, seconds, "the time limit of the HTTP API") as late, suppress(Ended):
         yield
         if not late.is_set():
             return
@@ -157,7 +153,7 @@ class RequestRunner:
                 connection.execute("PRAGMA foreign_keys = OFF")
             run_together(connection, work, monotonic() + self._timeout)
             self._fresh = True
-        except (*OUTAGES, Ended, BadRequest):
+        except (*OUTAGES, AnsweredBefore, BadRequest):
             raise
         except Exception as error:
             raise_if_interruption(error)
