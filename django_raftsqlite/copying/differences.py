@@ -10,10 +10,11 @@ from typing import Any
 from django.db import connections
 
 from ..postgresql.containers import is_array
+from ..postgresql.expressions.types import column_field
 from ..postgresql.functions.search.configurations import DEFAULT, configuration
 from .codecs import is_compatible
 from .engines import CopyFailed, Engine, Postgresql
-from .plan import POSTGRESQL_NAME_LENGTH, Plan, value_field
+from .plan import POSTGRESQL_NAME_LENGTH, Plan
 from .tables import Table
 
 SETTING = 'OPTIONS["compatibility"] = "postgresql"'
@@ -29,7 +30,13 @@ _SCHEMA = "SELECT sql FROM sqlite_master WHERE tbl_name = ? AND sql IS NOT NULL"
 _UNIQUE = """
 SELECT i.name, c.name FROM pragma_index_list(?) i, pragma_index_info(i.name) c WHERE "unique" AND NOT partial
 """
-_TRIGGERS = "SELECT tgname FROM pg_trigger WHERE tgrelid = to_regclass(quote_ident(%s)) AND NOT tgisinternal"
+_PARTS = """
+SELECT kind, name FROM (
+    SELECT tgrelid, 'triggers', tgname FROM pg_trigger WHERE NOT tgisinternal
+    UNION ALL SELECT ev_class, 'rules', rulename FROM pg_rewrite WHERE rulename <> '_RETURN'
+    UNION ALL SELECT polrelid, 'policies of row-level security', polname FROM pg_policy
+) parts(owner, kind, name) WHERE owner = to_regclass(quote_ident(%s))
+"""
 _RULES = """
 SELECT name, kind, ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = owner AND attnum = ANY(keys)), sql
 FROM (
@@ -142,7 +149,7 @@ def _refuse_fields(plan: Plan, *, compatible: bool) -> None:
     for old, _ in plan.pairs:
         for field in filter(None, old.fields):
             kind = field.db_type(connections[old.engine.alias]) or ""
-            if _UNSUPPORTED.fullmatch(kind) or (kind.endswith("]") and not is_array(value_field(field))):
+            if _UNSUPPORTED.fullmatch(kind) or (kind.endswith("]") and not is_array(field)):
                 refused.append(f"{field} has the type {kind}. Replace it with other fields, such as a JSONField.")
             elif kind.endswith("]") and not compatible:
                 refused.append(f"{field} is an array, which needs {SETTING}.")
@@ -151,7 +158,7 @@ def _refuse_fields(plan: Plan, *, compatible: bool) -> None:
 
 
 def _lost_rules(old: Table, new: Table) -> Iterator[tuple[str, str]]:
-    """Yield the constraints, triggers and collations that only the source's table has, each with a heading."""
+    """Yield the constraints, triggers, policies and collations that only the source has, each with a heading."""
     label, target = old.model._meta.label, new.engine.alias
     schema = " ".join(sql for (sql,) in new.engine.run(_SCHEMA, new.name))
     unique: dict[str, set[str]] = {}
@@ -169,9 +176,9 @@ def _lost_rules(old: Table, new: Table) -> Iterator[tuple[str, str]]:
         if set(columns) not in alike and not re.search(rf'(?:CONSTRAINT|UNIQUE INDEX) "?{spelled}', schema):
             yield f"{target} does not enforce these constraints", f"{name} of {label}"
     kept = {name for (name,) in new.engine.run("SELECT name FROM sqlite_master WHERE type = 'trigger'")}
-    for (name,) in old.engine.run(_TRIGGERS, old.name):
+    for kind, name in old.engine.run(_PARTS, old.name):
         if name not in kept:
-            yield f"{target} lacks these triggers", f"{name} of {label}"
+            yield f"{target} lacks these {kind}", f"{name} of {label}"
     for (column,) in old.engine.run(_COLLATED, old.name):
         if column in old.columns and not _keeps_collation(old.fields[old.columns.index(column)], target):
             yield "These fields lose PostgreSQL's way of comparing text", old.label(old.columns.index(column))
@@ -187,11 +194,11 @@ def _keeps_collation(field: Any, alias: str) -> bool:
 def _other_answers(table: Table) -> Iterator[tuple[str, str]]:
     """Yield the fields whose queries differ without the setting, each with the difference."""
     for field in filter(None, table.fields):
-        for kind in type(value_field(field)).__mro__:
+        for kind in type(column_field(field)).__mro__:
             if kind.__name__ in _WITHOUT_SETTING:
                 yield _WITHOUT_SETTING[kind.__name__], str(field)
     meta = table.model._meta
-    if value_field(meta.pk).get_internal_type() == "UUIDField":
+    if column_field(meta.pk).get_internal_type() == "UUIDField":
         for field in (each for each in meta.private_fields if hasattr(each, "object_id_field_name")):
             key = field.related_model._meta.get_field(field.object_id_field_name)
             if key.get_internal_type() != "UUIDField":

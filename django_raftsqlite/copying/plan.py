@@ -10,6 +10,7 @@ from django.db import connections, router
 from django.db.backends.utils import strip_quotes, truncate_name
 
 from ..migrating.watches import POSITIONS
+from ..postgresql.expressions.types import column_field
 from ..postgresql.marker import MARKER
 from .codecs import SEARCH_VECTOR, Codec, codec_for, codec_of, is_compatible, stored_type
 from .engines import CopyFailed, Engine
@@ -95,7 +96,7 @@ class Plan:
             if side.vendor == "postgresql":
                 kind = _stored_type(field, side, column_type)
         if field and any(map(is_compatible, sides)):
-            special = [codec_of(value_field(field), each) for each in sides]
+            special = [codec_of(column_field(field), each) for each in sides]
             if None not in special:
                 return list(filter(None, special))
         return [codec_for(kind, each.timezone) if kind else Codec() for each in sides]
@@ -104,7 +105,7 @@ class Plan:
 def _stored_type(field: Any, connection: Any, column_type: str) -> str:
     """Return the type of PostgreSQL whose form a field reads. Raises CopyFailed if the column does not fit."""
     field_type = field and field.db_type(connection)
-    if field_type == "uuid" and value_field(field).get_internal_type() in {"CharField", "TextField"}:
+    if field_type == "uuid" and column_field(field).get_internal_type() in {"CharField", "TextField"}:
         field_type = "text"
     if kind := stored_type(field_type or "", column_type):
         return kind
@@ -112,13 +113,6 @@ def _stored_type(field: Any, connection: Any, column_type: str) -> str:
         f"{field} needs a column of the type {field_type}, but has one of {column_type} in {connection.alias}. "
         "Change the column or the field"
     )
-
-
-def value_field(field: Any) -> Any:
-    """Return the field that defines the values of a foreign key or a generated field, or else the field itself."""
-    if field.is_relation:
-        return value_field(field.target_field)
-    return field.output_field if field.generated else field
 
 
 def _is_table(table: Table) -> bool:

@@ -211,10 +211,14 @@ def test_what_will_not_carry_over_is_said_before_the_question(site):
     pg(site, 'ALTER TABLE arriving_member ALTER code TYPE varchar(36) COLLATE "und-x-icu"')
     trigger = "BEFORE UPDATE ON arriving_member FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()"
     pg(site, f"CREATE TRIGGER quiet {trigger}")
+    pg(site, "CREATE POLICY own ON arriving_invoice USING (pieces = 1)")
+    pg(site, "CREATE RULE idle AS ON UPDATE TO arriving_invoice WHERE false DO INSTEAD NOTHING")
     said = site.raft(IN.removesuffix(" --yes"), status=1)
     for part in (
         "does not enforce these constraints: few of arriving.Invoice, covering of arriving.Refund.\n",
         "lacks these triggers: quiet of arriving.Member.",
+        "lacks these policies of row-level security: own of arriving.Invoice.",
+        "lacks these rules: idle of arriving.Invoice.",
         "way of comparing text: arriving.Member.code.",
         'default lacks OPTIONS["compatibility"] = "postgresql"',
         "10.00 / 4 is 2: arriving.Invoice.total, arriving.Invoice.price.",
