@@ -202,6 +202,7 @@ class Command(Overridden):
         block = transaction.atomic(connection.alias) if held is None else held.atomic()
         with connection.constraint_checks_disabled(), block:
             connection.connection.keep_turn()
+            transaction.on_commit(connection.enable_constraint_checking, connection.alias)  # for the other callbacks
             yield
 
     def _finish(self, context: Context, *, verbose: bool) -> None:

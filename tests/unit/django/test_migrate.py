@@ -9,7 +9,7 @@ import pytest
 from django.apps import apps
 from django.core.management import CommandError, call_command
 from django.core.management.commands.migrate import Command as DjangoCommand
-from django.db import OperationalError, connection, connections
+from django.db import OperationalError, connection, connections, transaction
 from django.db.backends.sqlite3.schema import DatabaseSchemaEditor
 from django.db.migrations import RunPython
 from django.db.migrations.recorder import MigrationRecorder
@@ -120,6 +120,19 @@ def test_without_a_leader_it_can_only_find_that_there_is_nothing_to_do(monkeypat
         with pytest.raises(OperationalError, match=r"no quorum, says the test\. Run migrate again"):
             unapply()
     assert is_applied()
+
+
+def test_what_a_migration_runs_after_its_commit_has_foreign_keys(monkeypatch) -> None:
+    seen = []
+
+    def register(*_arguments) -> None:
+        transaction.on_commit(lambda: seen.extend(connection.cursor().execute("PRAGMA foreign_keys")))
+
+    migration = import_module("ledger.migrations.0002_lists").Migration
+    with monkeypatch.context() as patched:
+        patched.setattr(migration, "operations", [*migration.operations, RunPython(RunPython.noop, register)])
+        unapply()
+    assert seen == [(1,)]
 
 
 class Recording(DatabaseSchemaEditor):
