@@ -66,6 +66,11 @@ def is_foreign(error: BaseException) -> bool:
     )
 
 
+def callers() -> list[FrameType]:
+    """Return the running frames, from the innermost."""
+    return [frame for frame, _ in traceback.walk_stack(inspect.currentframe())]
+
+
 def migration_in(frame: FrameType) -> Migration | None:
     """Return the migration that runs an operation in a frame. Django tells a schema editor neither of them."""
     migration = frame.f_locals.get("self")

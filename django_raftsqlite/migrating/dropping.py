@@ -9,7 +9,7 @@ from typing import Any
 from django.db import OperationalError
 
 from ..sqlite.sql.create_table import Clause
-from ..sqlite.text import Token, folded, quoted, without_comments
+from ..sqlite.text import folded, quoted, tokens, without_comments
 from .advice import is_refusal, warn_of_drop
 from .rebuild import rebuild_script
 from .stored import Part, Table, needing, read_table, savepoint, views_of
@@ -33,11 +33,11 @@ def dropping_columns(editor: Any, execute: Callable[..., Any], sql: str, params:
         return execute(sql, params, *others)
     except OperationalError as error:
         found = re.fullmatch(_ALTER, without_comments(sql).strip("; ")) if is_refusal(error) else None
-        if found is None or not (table := read_table(editor, _unquoted(found[1]))).clauses:
+        if found is None or not (table := read_table(editor, next(tokens(found[1])).name)).clauses:
             raise
     with savepoint(editor):
         for if_exists, name, cascade in re.findall(_DROP, found[2], re.IGNORECASE):
-            column = folded(_unquoted(name))
+            column = folded(next(tokens(name)).name)
             if cascade:
                 drop_computed_from(editor, table.name, column)
             table = read_table(editor, table.name)
@@ -45,10 +45,6 @@ def dropping_columns(editor: Any, execute: Callable[..., Any], sql: str, params:
                 _release(editor, table, column)
                 execute(f"ALTER TABLE {quoted(table.name)} DROP COLUMN {quoted(column)}", None, *others)
     return None
-
-
-def _unquoted(name: str) -> str:
-    return Token("quoted" if name[0] in '"`[' else "word", name).name
 
 
 def _release(editor: Any, table: Table, column: str) -> None:

@@ -5,9 +5,7 @@ See https://sqlite.org/lang_altertable.html. Every SQLite that this package supp
 
 from __future__ import annotations
 
-import inspect
 import re
-import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from typing import Any
@@ -20,6 +18,7 @@ from django.db.models import CheckConstraint, Value
 
 from ..sqlite.service_tables import COMPANION, DERIVED
 from ..sqlite.text import tokens
+from .advice import callers
 from .declarations import without_stale
 from .stored import read_table
 from .undeclared import KEPT, Undeclared
@@ -280,8 +279,7 @@ def _may_leave_default(field: Any) -> bool:
     if not field.has_default():
         return bool(field.empty_strings_allowed)  # and not the time of auto_now
     # Only the operation knows that a default is one-off, and Django does not pass it to the schema editor.
-    stack = traceback.walk_stack(inspect.currentframe())
-    frames = [frame for frame, _ in stack if frame.f_code is AddField.database_forwards.__code__]
+    frames = [frame for frame in callers() if frame.f_code is AddField.database_forwards.__code__]
     return not callable(field.default) and all(frame.f_locals["self"].preserve_default for frame in frames)
 
 

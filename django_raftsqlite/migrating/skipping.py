@@ -5,13 +5,10 @@ Only a migration's own SQL is skipped, never that of the schema editor, and only
 
 from __future__ import annotations
 
-import inspect
 import re
-import traceback
 from collections.abc import Callable
 from contextvars import ContextVar
 from itertools import pairwise, takewhile
-from types import FrameType
 from typing import Any, NamedTuple
 
 import sqlparse
@@ -20,7 +17,7 @@ from django.db.migrations import Migration
 from django.db.models.query import RawModelIterable
 
 from ..sqlite.text import is_blank, outer_tokens, quoted, shortened, tokens, traits, without_comments
-from .advice import OPTION, inform, is_foreign, migration_in, warn
+from .advice import OPTION, callers, inform, is_foreign, migration_in, warn
 
 _KINDS = {
     "rows": r"INSERT|UPDATE|DELETE|MERGE|TRUNCATE|COPY|WITH",
@@ -100,7 +97,7 @@ class Skipper:
 
     def _author(self) -> Migration | None:
         """Return the migration whose own SQL is running, or None if it is the editor's, or no migration's."""
-        frames = _callers()
+        frames = callers()
         inner = list(takewhile(lambda frame: migration_in(frame) is None, frames))
         if any(each.f_locals.get("self") is self._editor and each.f_code.co_name != "execute" for each in inner):
             return None
@@ -145,13 +142,9 @@ def listed(connection: Any) -> list[str]:
     return list(connection.settings_dict["OPTIONS"].get(OPTION) or ())
 
 
-def _callers() -> list[FrameType]:
-    return [frame for frame, _ in traceback.walk_stack(inspect.currentframe())]
-
-
 def _no_rows() -> str:
     """Return the query that stands for a skipped one. ``raw()`` demands the columns of its model's primary key."""
-    owners = (frame.f_locals.get("self") for frame in _callers())
+    owners = (frame.f_locals.get("self") for frame in callers())
     raw = next((each.queryset for each in owners if type(each) is RawModelIterable), None)
     columns = [str(field.column) for field in raw.model._meta.pk_fields] if raw is not None else ["skipped"]
     return f"SELECT {', '.join(f'NULL AS {quoted(column)}' for column in columns)} WHERE 0"
