@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -18,7 +19,7 @@ from .assignment import assigned, assigned_expression
 from .containers import element_type, is_array, is_container
 from .expressions.containers import as_container
 from .expressions.search import search_type
-from .expressions.types import NUMBERS, column_field, type_of_field
+from .expressions.types import NUMBERS, OTHER, column_field, type_of_field
 from .expressions.wide_decimals import as_written
 
 
@@ -47,6 +48,13 @@ def _changes_values(old: Any, new: Any) -> bool:
     if "other" in kinds:
         return "text" in kinds and search_type(new) is not None
     return len(kinds) > 1 or any(before > after for before, after in zip(_limits(old), _limits(new), strict=True))
+
+
+def _as_built_in(field: Any, connection: Any) -> Any:
+    """Return Django's field for a custom one whose column is a text, or else the field itself."""
+    is_custom = type_of_field(field) == OTHER and not field.generated
+    found = is_custom and re.fullmatch(r"(?i)text|varchar(?:\((\d+)\))?", field.db_type(connection) or "")
+    return models.CharField(max_length=int(found[1] or 0) or None) if found else field
 
 
 def with_assigned_default(editor: Any, field: Any) -> Any:
@@ -81,7 +89,7 @@ class Conversions:
     @contextmanager
     def altering(self, old_field: Any, new_field: Any) -> Iterator[None]:
         """Convert the field that the block alters, and the keys that refer to it."""
-        if not _changes_values(old_field, new_field):
+        if not _changes_values(old_field, _as_built_in(new_field, self._editor.connection)):
             yield
             return
         related = _related_non_m2m_objects(old_field, new_field) if new_field.unique else ()
@@ -138,8 +146,9 @@ class Conversions:
     def _converted(self, stored: Any, old: Any, new: Any) -> str:
         """Return the SQL that reads a column as ``old``, and converts it. An empty column needs no cast to exist."""
         connection, read = self._editor.connection, Col(None, stored, old)  # type: ignore[arg-type]
+        target = _as_built_in(new, connection)
         try:
-            value = as_container(read, new, cuts=False) if is_array(new) else assigned(new, read, connection)
+            value = as_container(read, new, cuts=False) if is_array(new) else assigned(target, read, connection)
             return _literal_sql(connection, Query(None), value)
         except NotSupportedError as error:
             column: str = self._editor.quote_name(stored.column)

@@ -44,6 +44,11 @@ def after_migration(field: Any, values: list[Any], operation: Any) -> Any:
         applied(state, migrations.DeleteModel("Row"))
 
 
+class OwnText(models.Field):
+    def db_type(self, connection: Any) -> str:
+        return f"varchar({self.max_length or 36})"
+
+
 MONEY = [Decimal("2.665"), Decimal("-0.125"), Decimal("2.5"), Decimal(10)]
 
 
@@ -73,6 +78,8 @@ MONEY = [Decimal("2.665"), Decimal("-0.125"), Decimal("2.5"), Decimal(10)]
         (text(9), ["1.005"], decimal(6, 2)),
         (text(40), [str(UUID(int=7))], models.UUIDField()),
         (models.UUIDField(), [UUID(int=7)], text(40)),
+        (models.UUIDField(), [UUID(int=7)], OwnText()),
+        (models.BooleanField(), [True], OwnText()),
         (models.DateTimeField(), [datetime(2024, 5, 1, 12, tzinfo=UTC)], models.DateField()),
         (text(20), ['{"b": 1,"a": 2}'], models.JSONField()),
         (text(20), ["{"], models.JSONField()),
@@ -92,8 +99,9 @@ def test_an_altered_field_converts_or_refuses_its_values(
     databases.same(lambda: after_migration(old, values, migrations.AlterField("Row", "v", new)))
 
 
-def test_a_migration_never_cuts_a_text(databases: Databases) -> None:
-    operation = migrations.AlterField("Row", "v", text(3))
+@pytest.mark.parametrize("new", [text(3), OwnText(max_length=3)])
+def test_a_migration_never_cuts_a_text(databases: Databases, new: Any) -> None:
+    operation = migrations.AlterField("Row", "v", new)
     theirs, ours = databases.answers(lambda: after_migration(models.TextField(), ["abcd"], operation))
     assert theirs.value[1] == [{"id": 1, "v": "abc"}]
     assert ours.value[:2] == [f"raises {DataError.__name__}", [{"id": 1, "v": "abcd"}]]
