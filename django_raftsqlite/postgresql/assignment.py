@@ -81,7 +81,8 @@ def assigned_expression(field: Any, expression: Any) -> Any:
         return containers.as_container(expression, column)
     if target.kind == "other":
         return expression
-    if target.kind in {"duration", "inet"} and type(expression) is models.Value and isinstance(expression.value, str):
+    is_text = type(expression) is models.Value and isinstance(expression.value, str)
+    if is_text and target.kind in {"duration", "inet", "binary"}:
         expression = _parsed(expression.value, column)
     expression = containers.as_scalar(expression, column)
 
@@ -98,7 +99,11 @@ def assigned_expression(field: Any, expression: Any) -> Any:
 
 
 def _parsed(text: str, column: Any) -> Any:
-    """Return a constant for the text of a duration or an IP address, which no cast in SQL gives its stored form."""
+    """Return a constant for the text of a duration, an IP address or bytes, for which SQL has no cast."""
+    if _target(column).kind == "binary":
+        if "\\" in text:  # PostgreSQL reads escapes
+            raise refusal(f"the text {text!r:.80} for {column}", "Write bytes.")
+        return models.Value(text.encode())
     if _target(column).kind == "inet":
         return models.Value(column.get_prep_value(text))
     duration = parse_duration(text)

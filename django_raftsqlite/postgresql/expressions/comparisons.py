@@ -14,13 +14,15 @@ from ..collation.expressions import sort_key
 from ..translations import Sql, translates
 from . import calls, everyday, types
 from .casts import as_address, coerced, without_midnight
-from .sql import COMPARISONS, INEQUALITIES, Rewritten, by_django, fill
+from .sql import COMPARISONS, INEQUALITIES, Rewritten, by_django, fill, refusal
 from .types import MOMENTS, Type, type_of
 
 
 def _operand(node: Any, lhs: Type) -> Any:
     """Return the right side of a comparison in the form of the left side."""
     kind = type_of(node).kind
+    if {lhs.kind, kind} == {"time", "duration"}:
+        raise refusal("comparing a time with a duration", "Cast the time to a DurationField.")
     if lhs.kind == "date" and kind in MOMENTS[1:]:
         return Rewritten(node, without_midnight)
     return coerced(node, lhs)

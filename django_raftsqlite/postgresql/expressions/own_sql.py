@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import logging
 import re
+from copy import copy
+from datetime import datetime
 from functools import lru_cache
 from typing import Any
 
 from django.db import models
 from django.db.models import lookups
 from django.db.models.expressions import Col, ExpressionList, RawSQL
+from django.db.models.sql.where import ExtraWhere
 
 from ...sqlite.text import masked
 from ..containers import field_of, is_container
@@ -42,6 +45,16 @@ def translation(node: Any, compiler: Any) -> Sql | None:
 @translates(models.Value)
 def _constant(node: Any, compiler: Any) -> Sql | None:
     return compiler.compile(models.Value(node.value)) if types.is_untyped(node) else None
+
+
+@translates(RawSQL, ExtraWhere)
+def _with_stored_times(node: Any, compiler: Any) -> Sql | None:
+    """Spell a datetime among the parameters as a column does. The driver would add its offset."""
+    if not any(isinstance(each, datetime) for each in node.params or ()):
+        return None
+    node, adapt = copy(node), compiler.connection.ops.adapt_datetimefield_value
+    node.params = [adapt(each) if isinstance(each, datetime) else each for each in node.params]
+    return ordinary(node, compiler)
 
 
 def _may_be_number(node: Any) -> bool:

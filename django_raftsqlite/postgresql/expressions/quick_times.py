@@ -17,7 +17,7 @@ from .rewriting import repeating
 from .sql import ordinary
 from .types import MOMENTS, type_of
 
-_PARTS: Final = {
+PARTS: Final = {
     "year": "substr({0}, 1, 4)",
     "quarter": "(substr({0}, 6, 2) + 2) / 3",
     "month": "substr({0}, 6, 2)",
@@ -88,7 +88,7 @@ def part(node: Any, compiler: Any) -> Sql | None:
         return None
     local = "'2000-01-01 ' || {0}" if kind == "time" else _local(*names, unit)
     if isinstance(node, functions.Extract):
-        template = f"+CAST({_PARTS[unit].format(local)} AS INTEGER)"
+        template = f"+CAST({PARTS[unit].format(local)} AS INTEGER)"
     elif isinstance(node, functions.TruncTime):
         template = f"substr({local}, 12, 8) || substr({{0}}, 20)"
     elif truncated := _truncated(unit, types.type_of_field(node.output_field).kind):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
 from functools import partial
 from typing import Any, Final
 
@@ -11,8 +10,8 @@ from django.db.models import functions
 from django.db.models.expressions import CombinedExpression, DurationExpression, TemporalSubtraction
 from django.db.models.functions.datetime import TruncBase
 
-from ..functions.times import DAY
-from ..translations import Sql, translates
+from ..functions.times import DAY, SECOND
+from ..translations import Sql, translates, writes_own_sql
 from . import quick_times, types, units
 from .casts import as_float, float_as_integer, is_difference
 from .decimals import EXACT_FORMS
@@ -20,9 +19,7 @@ from .rewriting import may_repeat, rewritten
 from .sql import Rewritten, by_django, call, fill, is_repeatable, ordinary, over, refusal
 from .types import DURATION, MOMENTS, type_of
 
-_PARTS: Final = frozenset(
-    ("year", "iso_year", "quarter", "month", "week", "week_day", "iso_week_day", "day", "hour", "minute", "second")
-)
+_CONVERT: Final = "Convert one operand, or compute the value in Python."
 
 
 @translates(CombinedExpression, DurationExpression, TemporalSubtraction)
@@ -32,6 +29,8 @@ def _arithmetic(node: Any, compiler: Any) -> Sql | None:
         return None
     if symbol in {"+", "*"} and type_of(nodes[0]).kind != target.kind and type_of(nodes[0]).kind not in MOMENTS:
         nodes.reverse()
+    if target.kind in MOMENTS and type_of(nodes[1]).kind == "time":
+        nodes[1] = functions.Cast(nodes[1], models.DurationField())
     if quick := rewritten(node, compiler, lambda *_: quick_times.arithmetic(nodes, symbol, compiler)):
         return quick
     left, right = (type_of(each).kind for each in nodes)
@@ -49,7 +48,17 @@ def _arithmetic(node: Any, compiler: Any) -> Sql | None:
         return fill(f"({{0}} {symbol} {{1}})", first, second)
     if left == right == "time" or not {left, right}.isdisjoint(("unknown", "other")):
         return None
-    raise refusal(f"{left} {symbol} {right}", "Convert one operand, or compute the value in Python.")
+    raise refusal(f"{left} {symbol} {right}", _CONVERT)
+
+
+@translates(CombinedExpression)
+def _other_arithmetic(node: Any, _compiler: Any) -> None:
+    """Refuse what remains, since SQLite would compute with the first digits of a time or an IP address."""
+    kinds = [type_of(each).kind for each in (node.lhs, node.rhs) if getattr(each, "value", 0) is not None]
+    is_plain = type(node) is CombinedExpression and node.connector != "||" and len(kinds) > 1 and "text" not in kinds
+    # Django and PostgreSQL reject a column of text. The type of a project's own SQL may only be a guess.
+    if is_plain and {*kinds} & {"time", "inet", *MOMENTS} and not any(map(writes_own_sql, node.flatten())):
+        raise refusal(f" {node.connector} ".join(kinds).replace("unknown", "text"), _CONVERT)
 
 
 def _shifted(nodes: list[Any], moment: Sql, symbol: str, duration: Sql) -> Sql:
@@ -57,12 +66,10 @@ def _shifted(nodes: list[Any], moment: Sql, symbol: str, duration: Sql) -> Sql:
     if type_of(nodes[0]).kind == "time":
         return fill(f"pg1_shift_time({{0}}, {symbol}({{1}}))", moment, duration)
     slow = fill(f"pg1_shift({{0}}, {symbol}({{1}}))", moment, duration)
-    value = getattr(nodes[1], "value", None)
-    if not isinstance(value, timedelta) or not is_repeatable(nodes, moment):
+    seconds = quick_times.whole_seconds(nodes[1])
+    if seconds is None or abs(seconds * SECOND // DAY) > 300_000 or not is_repeatable(nodes, moment):
         return slow
-    if value.microseconds or abs(value.days) > 300_000:
-        return slow
-    seconds = int(value.total_seconds()) * (-1 if symbol == "-" else 1)
+    seconds *= -1 if symbol == "-" else 1
     quick = f"datetime(substr({{0}}, 1, 19), '{seconds:+d} seconds') || substr({{0}}, 20)"
     return fill(f"CASE WHEN {{0}} BETWEEN '1000-' AND '9000-' THEN {quick} ELSE {{1}} END", moment, slow)
 
@@ -104,8 +111,8 @@ def _part(node: Any, compiler: Any) -> Sql | None:
         name = str(node.lookup_name).lower()
         if name == "epoch":
             return fill("({0} / 1e6)", _microseconds(node, compiler))
-        if name not in _PARTS:
-            raise refusal(f"Extract(..., {name!r})", f"Use one of epoch, {', '.join(sorted(_PARTS))}.")
+        if name not in quick_times.PARTS:
+            raise refusal(f"Extract(..., {name!r})", f"Use one of epoch, {', '.join(sorted(quick_times.PARTS))}.")
         if type_of(node.lhs) == DURATION:
             signed = is_difference(node.lhs)
             quick = rewritten(node, compiler, partial(quick_times.duration_part, signed=signed))

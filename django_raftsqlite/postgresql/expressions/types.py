@@ -323,8 +323,8 @@ def _combined(node: Any) -> Type | None:
     kinds = {first.kind, second.kind}
     if kinds.isdisjoint(("duration", "time", *MOMENTS)):
         return _of_operator(node.connector, first, second)
-    if "duration" in kinds:
-        other = second if first == DURATION else first
+    if "duration" in kinds or ("time" in kinds and not kinds.isdisjoint(MOMENTS)):  # that time counts as a duration
+        other = second if first == DURATION or second.kind in MOMENTS else first
         if other.kind == "date":
             return TIMESTAMP
         return other if other.kind in {"time", *MOMENTS} else DURATION

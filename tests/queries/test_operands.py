@@ -1,0 +1,101 @@
+"""Times, addresses and bytes beside operands of another type give PostgreSQL's answer, or are refused."""
+
+from __future__ import annotations
+
+from datetime import UTC, date, datetime, time, timedelta, timezone
+from typing import Any
+
+import pytest
+from django.db import NotSupportedError, models
+from django.db.models import ExpressionWrapper, F, Func, Q, Value
+from django.db.models.expressions import RawSQL
+from django.db.models.functions import TruncDay
+
+from .databases import Databases
+from .declared import model_of
+
+START = datetime(2024, 3, 30, 22, 30, tzinfo=UTC)
+Meeting = model_of(
+    {
+        "day": models.DateField(default=date(2024, 3, 31)),
+        "clock": models.TimeField(null=True),
+        "start": models.DateTimeField(null=True, default=START),
+        "length": models.DurationField(default=timedelta(hours=7)),
+        "address": models.GenericIPAddressField(default="10.0.0.9"),
+        "blob": models.BinaryField(null=True),
+    },
+    ordering=["id"],
+)
+
+
+def meetings() -> Any:
+    Meeting.objects.bulk_create(Meeting(clock=each) for each in (time(0), time(23, 59, 1, 20), None))
+    return Meeting.objects.all()
+
+
+@pytest.mark.parametrize(
+    "moment",
+    [
+        F("day") + F("clock"),
+        F("clock") + F("day"),
+        F("day") + time(9),
+        F("start") - F("clock"),
+        TruncDay("start") + F("clock"),
+        F("day") + F("clock") + F("length"),
+    ],
+)
+def test_a_time_of_day_shifts_a_date_as_a_duration_does(databases: Databases, moment: Any) -> None:
+    def answers() -> Any:
+        found = meetings().annotate(x=ExpressionWrapper(moment, models.DateTimeField()))
+        read = list(found.values_list("x")), found.filter(x__gte=datetime(2024, 3, 31, 9, tzinfo=UTC)).count()
+        found.update(start=moment)
+        return read, list(found.values_list("start"))
+
+    assert databases.same(answers, Meeting).error is None
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        Q(start__lt=F("start") + "1 day"),
+        Q(length__gt=F("start") - "2024-03-30"),
+        Q(length__gt=F("clock") * 2),
+        Q(length__gt=F("clock")),
+        Q(clock__lt=F("length")),
+        Q(address__lt=F("address") + 1),
+    ],
+)
+def test_sqlite_takes_no_time_or_address_for_a_number(databases: Databases, condition: Q) -> None:
+    theirs, ours = databases.answers(lambda: meetings().filter(condition).count(), Meeting)
+    assert theirs.error is None
+    assert isinstance(ours.error, NotSupportedError)
+
+
+def test_a_projects_function_of_a_date_may_give_a_number(databases: Databases) -> None:
+    doubled = ExpressionWrapper(Func("start", function="unixepoch") * 2, models.FloatField())
+    _, ours = databases.answers(lambda: meetings().values_list(doubled, flat=True)[0], Meeting)
+    assert ours.value == 2 * START.timestamp()
+
+
+@pytest.mark.parametrize("moment", [START, START.astimezone(timezone(timedelta(hours=2)))])
+def test_an_aware_parameter_of_raw_sql_in_a_query_names_its_instant(databases: Databases, moment: datetime) -> None:
+    def answers() -> Any:
+        found = meetings()
+        counts = [
+            found.filter(RawSQL("start >= %s", [moment], models.BooleanField())).count(),
+            found.filter(start__in=RawSQL("%s", [moment])).count(),
+            found.extra(where=["start = %s"], params=[moment]).count(),
+        ]
+        found.update(start=RawSQL("%s", [moment]))
+        return [*counts, found.filter(start=moment).count()]
+
+    assert databases.same(answers, Meeting).value == [3, 3, 3, 3]
+
+
+def test_a_text_is_stored_as_bytes_unless_it_may_have_escapes(databases: Databases) -> None:
+    def found(text: str) -> int:
+        meetings().update(blob=Value(text))
+        return Meeting.objects.filter(blob="é".encode()).count()
+
+    assert databases.same(lambda: found("é"), Meeting).value == 3
+    assert isinstance(databases.answers(lambda: found(r"\xc3a9"), Meeting)[1].error, NotSupportedError)
