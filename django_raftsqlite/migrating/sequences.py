@@ -103,7 +103,7 @@ def _set(editor: Any, sequence: str, value: int | str | None, is_called: object 
     table = _table(editor, sequence)
     if value is None:  # the highest id of an empty table
         return "SELECT NULL"
-    last = int(value) - (is_called in {False, "f", "false"})
+    last = int(value) - bool(re.fullmatch(r"(?i) *(0|f|false|n|no|off) *", str(is_called)))
     editor.look_up("DELETE FROM sqlite_sequence WHERE name = ?", table)
     editor.look_up(f"INSERT INTO sqlite_sequence VALUES (?, {last})", table)
     return f"SELECT {int(value)}"

@@ -8,8 +8,9 @@ from typing import Any
 import pytest
 from django.db import NotSupportedError, models
 from django.db.models import ExpressionWrapper, F, Func, Q, Value
-from django.db.models.expressions import RawSQL
-from django.db.models.functions import TruncDay
+from django.db.models.expressions import CombinedExpression, RawSQL
+from django.db.models.functions import NullIf, TruncDay
+from django.db.models.lookups import GreaterThan
 
 from .databases import Databases
 from .declared import model_of
@@ -23,6 +24,10 @@ Meeting = model_of(
         "length": models.DurationField(default=timedelta(hours=7)),
         "address": models.GenericIPAddressField(default="10.0.0.9"),
         "blob": models.BinaryField(null=True),
+        "done": models.BooleanField(default=True),
+        "price": models.DecimalField(max_digits=5, decimal_places=2, default=2),
+        "count": models.IntegerField(default=3),
+        "data": models.JSONField(default=10),
     },
     ordering=["id"],
 )
@@ -99,3 +104,24 @@ def test_a_text_is_stored_as_bytes_unless_it_may_have_escapes(databases: Databas
 
     assert databases.same(lambda: found("é"), Meeting).value == 3
     assert isinstance(databases.answers(lambda: found(r"\xc3a9"), Meeting)[1].error, NotSupportedError)
+
+
+@pytest.mark.parametrize("column", ["day", "clock", "start", "address", "done", "price", "count"])
+def test_the_operator_of_concatenation_spells_values_as_a_cast_does(databases: Databases, column: str) -> None:
+    joined = CombinedExpression(F(column), "||", Value("2"), output_field=models.TextField())
+    assert databases.same(lambda: list(meetings().values_list(joined)), Meeting).error is None
+
+
+def test_an_address_has_its_order_beside_a_text_on_the_left(databases: Databases) -> None:
+    later = GreaterThan(Value("10.0.0.10"), F("address"))
+    assert databases.same(lambda: meetings().filter(later).count(), Meeting).value == 3
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [NullIf("length", "clock", output_field=models.DurationField()), GreaterThan(Value("2"), F("data"))],
+)
+def test_values_that_sqlite_would_compare_in_two_forms_are_refused(databases: Databases, expression: Any) -> None:
+    theirs, ours = databases.answers(lambda: list(meetings().values_list(expression)), Meeting)
+    assert theirs.error is None
+    assert isinstance(ours.error, NotSupportedError)

@@ -165,6 +165,7 @@ SERIAL = "pg_get_serial_sequence('\"queries_log\"','id')"
         ("SELECT setval(pg_get_serial_sequence(%s, %s), %s, %s)", ["queries_log", "id", 9, False]),
         ("SELECT pg_catalog.setval('public.queries_log_id_seq'::regclass, %(n)s, true)", {"n": 20}),
         ("SELECT setval('queries_log_id_seq', (SELECT max(id) FROM queries_row))", None),
+        ("SELECT setval('queries_log_id_seq', 30, 'FALSE')", None),
         ("SELECT setval('queries_log_id_seq', (SELECT last_value FROM queries_row_id_seq) + 4)", None),
         ("SELECT nextval('queries_log_id_seq')", None),
         (f"SELECT currval({SERIAL})", None),

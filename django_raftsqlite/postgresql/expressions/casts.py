@@ -203,10 +203,17 @@ def as_address(node: Any, compiler: Any) -> Sql:
     return fill("{0} COLLATE pg1_inet", ordinary(node, compiler))
 
 
+def refuse_time_beside_duration(found: list[Type]) -> None:
+    """Raise NotSupportedError where PostgreSQL would take a time for a duration. Here only one is a number."""
+    if {each.kind for each in found} >= {"time", "duration"}:
+        raise refusal("a time beside a duration", "Cast the time to a DurationField.")
+
+
 @translates(*types.CHOOSING)
 def _choice(node: Any, compiler: Any) -> Sql:
     """Convert all branches to their common type."""
-    target = types.common_type(map(type_of, types.branches(node)))
+    refuse_time_beside_duration(found := list(map(type_of, types.branches(node))))
+    target = types.common_type(found)
     if isinstance(node, functions.NullIf) and type_of(node).kind == "date" != target.kind:
         first, second = node.source_expressions
         return call("NULLIF", argument(first, compiler), argument(second, compiler, without_midnight))

@@ -13,7 +13,7 @@ from django.db.models.sql.constants import LOUTER
 from ..collation.expressions import sort_key
 from ..translations import Sql, translates
 from . import calls, everyday, types
-from .casts import as_address, coerced, without_midnight
+from .casts import as_address, coerced, refuse_time_beside_duration, without_midnight
 from .sql import COMPARISONS, INEQUALITIES, Rewritten, by_django, fill, refusal
 from .types import MOMENTS, Type, type_of
 
@@ -21,8 +21,9 @@ from .types import MOMENTS, Type, type_of
 def _operand(node: Any, lhs: Type) -> Any:
     """Return the right side of a comparison in the form of the left side."""
     kind = type_of(node).kind
-    if {lhs.kind, kind} == {"time", "duration"}:
-        raise refusal("comparing a time with a duration", "Cast the time to a DurationField.")
+    refuse_time_beside_duration([lhs, type_of(node)])
+    if lhs.kind == "json":  # only a literal on the left has come here with that type
+        raise refusal("comparing a text with JSON", "Write the JSON on the left.")
     if lhs.kind == "date" and kind in MOMENTS[1:]:
         return Rewritten(node, without_midnight)
     return coerced(node, lhs)
@@ -48,7 +49,7 @@ def _comparison(node: Any, compiler: Any) -> Sql | None:
     lhs, field = type_of(node.lhs), calls.djangos_field(node.lhs)
     if lhs.kind in {"json", "other"} or node.bilateral_transforms:
         return None
-    if lhs.kind == "inet" and ordered:
+    if ordered and (lhs if direct or lhs != types.UNKNOWN else type_of(node.rhs)).kind == "inet":
         copy = node.copy()
         copy.lhs = Rewritten(node.lhs, as_address)
         return by_django(copy, compiler)

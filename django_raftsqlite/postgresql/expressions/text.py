@@ -117,8 +117,12 @@ def _replace(node: Any, compiler: Any) -> Sql | None:
     return call("pg1_replace", *(argument(each, compiler) for each in node.source_expressions))
 
 
-@translates(functions.ConcatPair)
-def _concatenation(node: Any, compiler: Any) -> Sql:
+@translates(functions.ConcatPair, models.expressions.CombinedExpression)
+def _concatenation(node: Any, compiler: Any) -> Sql | None:
+    if not isinstance(node, functions.ConcatPair) and (node.connector != "||" or type_of(node) != types.TEXT):
+        return None
     copy = node.copy()
-    copy.source_expressions = [Rewritten(each, as_text, models.TextField()) for each in node.source_expressions]
+    copy.set_source_expressions(
+        [Rewritten(each, as_text, models.TextField()) for each in node.get_source_expressions()]
+    )
     return by_django(copy, compiler)

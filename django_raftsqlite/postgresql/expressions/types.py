@@ -321,6 +321,8 @@ def _of_operator(symbol: str, first: Type, second: Type) -> Type | None:
 def _combined(node: Any) -> Type | None:
     first, second = type_of(node.lhs), type_of(node.rhs)
     kinds = {first.kind, second.kind}
+    if node.connector == "||":
+        return TEXT if kinds.isdisjoint(("json", "binary", "other")) else None
     if kinds.isdisjoint(("duration", "time", *MOMENTS)):
         return _of_operator(node.connector, first, second)
     if "duration" in kinds or ("time" in kinds and not kinds.isdisjoint(MOMENTS)):  # that time counts as a duration
