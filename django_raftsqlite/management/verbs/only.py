@@ -16,7 +16,9 @@ from __future__ import annotations
 
 import sys
 import time
-from argparse import ArgumentParser
+from argparse import ArgumentParser, Namespace
+from functools import partial
+from typing import Any
 
 from django.core.management.base import CommandError
 
@@ -44,6 +46,7 @@ def add_arguments(parser: ArgumentParser) -> None:
     """Add the arguments that ``raft only`` and ``raft once`` share."""
     parser.add_argument("name", metavar="NAME", help="the name of the lock; `raft locks` shows who has it")
     parser.add_argument("command", nargs="+", metavar="COMMAND", help="the command and its arguments, after --")
+    parser.parse_known_args = partial(_parse, parser.parse_known_args)  # type: ignore[method-assign]
     parser.add_argument(
         "--lease",
         type=float,
@@ -51,6 +54,14 @@ def add_arguments(parser: ArgumentParser) -> None:
         metavar="SECONDS",
         help=f"another machine takes over about 1.5 leases after one is lost; default: {LEASE_SECONDS:g}",
     )
+
+
+def _parse(parse: Any, words: list[str], namespace: Namespace | None = None) -> Any:
+    """Hide each ``--`` of the command itself from argparse, which would remove one before Python 3.13."""
+    start = words.index("--") + 1 if "--" in words else len(words)
+    parsed, rest = parse([*words[:start], *("\0" if word == "--" else word for word in words[start:])], namespace)
+    parsed.command = ["--" if word == "\0" else word for word in parsed.command]
+    return parsed, rest
 
 
 def make_runner(context: Context, *, verbose: bool) -> CommandRunner:

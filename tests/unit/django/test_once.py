@@ -65,6 +65,13 @@ def change(what: str) -> None:
         cursor.execute(f"UPDATE {TABLE} SET {what}")
 
 
+@pytest.mark.parametrize("options", [("beat",), ("beat", "--lease", "9"), ("--lease", "9", "beat")])
+def test_a_command_keeps_its_own_double_dashes(run: Run, tmp_path: Path, options: tuple[str, ...]) -> None:
+    told = tmp_path / "told"
+    run("only", *options, "--", "sh", "-c", f'echo "$@" > {told}', "sh", "--", "-a", "--")
+    assert told.read_text() == "-- -a --\n"
+
+
 def test_a_command_has_its_token_and_its_exit_status_is_handed_on(run: Run, tmp_path: Path) -> None:
     told = tmp_path / "told"
     status, said = run("only", "beat", "--", "sh", "-c", f'echo "$RAFT_TOKEN $RAFT_FENCE" > {told}; exit 7')
