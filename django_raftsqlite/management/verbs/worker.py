@@ -16,6 +16,7 @@ from collections.abc import Collection, Sequence
 
 from django.apps import apps
 from django.core.management.base import CommandError
+from django.db import router
 
 from ...jobs.signals import WorkerSignals
 from ...jobs.worker import Worker
@@ -56,7 +57,7 @@ def add(verbs: Verbs) -> None:
     )
     worker.add_argument("--batch", action="store_true", help="exit when no task is ready")
     worker.add_argument("--max-tasks", type=int, metavar="NUMBER", help="exit after this many tasks")
-    add_database(worker)
+    add_database(worker, "the database of the tasks")
 
 
 def run(context: Context) -> None:
@@ -75,7 +76,10 @@ def run(context: Context) -> None:
         )
     from django_tasks_db import DatabaseBackend  # noqa: PLC0415 - an extra, for this command alone
     from django_tasks_db.compat import task_backends  # noqa: PLC0415
+    from django_tasks_db.models import DBTaskResult  # noqa: PLC0415
 
+    context = context.of(options["database"] or router.db_for_write(DBTaskResult))
+    context.check_database()
     backend = options["backend"]
     if backend not in task_backends.settings or not isinstance(task_backends[backend], DatabaseBackend):
         raise CommandError(f'TASKS["{backend}"]["BACKEND"] must be "django_tasks_db.DatabaseBackend"')

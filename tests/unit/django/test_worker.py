@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import sys
 from contextlib import nullcontext
 from functools import wraps
 from types import SimpleNamespace
 from unittest.mock import MagicMock, patch
 
 import pytest
+from django.core.management import CommandError, call_command
 from django.db import connection, transaction
 from django.db.transaction import TransactionManagementError
+from django.test import override_settings
 from ledger.models import Event
 from shop.models import Product
 
@@ -67,6 +70,17 @@ def test_a_result_that_conflicts_each_time_is_stored_as_a_failure():
     *_, failure = finish(*[TransactionConflict("too large to replay")] * 5, 1)
     assert failure["exception_class_path"].endswith("TransactionConflict")
     assert finish(TransactionConflict("once"), 1)[-1]["status"] == "SUCCESSFUL"
+
+
+def test_a_worker_looks_for_tasks_where_the_router_stores_them():
+    pytest.importorskip("django_tasks_db")
+    with (
+        patch("django.apps.apps.is_installed", return_value=True),
+        patch.dict(sys.modules, {"django_tasks_db.models": MagicMock()}),
+        override_settings(DATABASE_ROUTERS=[SimpleNamespace(db_for_write=lambda *_, **__: "jobs")]),
+        pytest.raises(CommandError, match="there is no database 'jobs'"),
+    ):
+        call_command("raft", "worker", "--batch")
 
 
 def with_client(function):
