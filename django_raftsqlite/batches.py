@@ -22,7 +22,7 @@ from .base import driver_style
 from .common.interruptions import raise_if_interruption
 from .configuration import configure
 from .consistency import AliasUsage, user_session
-from .gateway import Fence, Gateway, Result, batches, gateway
+from .gateway import Fence, Gateway, Result, batches, gateway, traits
 from .gateway.batches import OUTAGES, TOLD_EVERY, count_dropped
 from .gateway.connections import has_node, in_own_transaction, runs_first
 from .retrying import check_statement, note_commit
@@ -84,10 +84,12 @@ def execute(
         configuration = configure(using, connection.settings_dict)
         usage = AliasUsage(using, configuration.reads, configuration.node)
         with connection.wrap_database_errors:
+            node = _gateway(connection)
+            if not all(traits(sql).dml for sql, _ in asked):  # the queue's own connections read the local file
+                node.catch_up(usage.freshness(), node.config.timeout if timeout is None else timeout)
             try:
-                sender = _gateway(connection).batches
                 converted = [driver_style(*each) for each in asked]
-                answers = sender.execute(converted, atomic=atomic, timeout=timeout, fences=connection._fences)
+                answers = node.batches.execute(converted, atomic=atomic, timeout=timeout, fences=connection._fences)
             except BaseException as error:
                 if isinstance(error, driver.CommitOutcomeUnknown) or not isinstance(error, driver.Error):
                     usage.committed()

@@ -27,6 +27,7 @@ from ..sqlite.entry import Counts, Fence, Result, Row, SQLiteValue
 from ..sqlite.replay.locks import MAX_LEASE_MS, MAX_NAME_LENGTH
 from ..sqlite.sql.classify import may_count
 from ..sqlite.tables import PREFIX
+from ..sqlite.text import traits
 from .access import Gateway, Position, Registry, gateway
 from .files import DatabaseFile
 from .tables import ENTRY_TIME, OwnTable, memory_database
@@ -64,5 +65,6 @@ __all__ = [
     "is_outdated",
     "may_count",
     "memory_database",
+    "traits",
     "uptime",
 ]

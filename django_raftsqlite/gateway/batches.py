@@ -388,12 +388,10 @@ def _run_each(connection: Connection, batch: Batch) -> list[Answer]:
                 answers += _run_all(connection, batch._replace(statements=group))
             else:
                 answers.append(run(connection, group[0]))
-        except OUTAGES as error:
-            if not answers:
-                raise
-            answers.append(error)
         except Exception as error:
             raise_if_interruption(error)
+            if isinstance(error, OUTAGES) and not answers:
+                raise
             answers.append(error)
     return answers
 
@@ -430,13 +428,10 @@ def run_together(connection: Connection, work: Callable[[], object], deadline: f
             work()
             connection.commit()
             return
-        except TransactionConflict:
+        except BaseException as error:
             connection.rollback()
-            if monotonic() >= deadline:
+            if not isinstance(error, TransactionConflict) or monotonic() >= deadline:
                 raise
-        except BaseException:
-            connection.rollback()
-            raise
 
 
 @contextmanager

@@ -12,7 +12,7 @@ from django.db.transaction import TransactionManagementError
 from django.test import SimpleTestCase, TestCase
 from ledger.models import Account, Event
 
-from django_raftsqlite import CommitOutcomeUnknown, Unavailable, batches, later, retry
+from django_raftsqlite import CommitOutcomeUnknown, Unavailable, batches, later, reads, retry
 from django_raftsqlite import exceptions as driver
 from django_raftsqlite.consistency import UserSession
 from django_raftsqlite.node.process import ProcessNode
@@ -37,6 +37,17 @@ def fail_with(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
 
 
 # Waited for -----------------------------------------------------------------------------------------------------
+
+
+def test_a_query_keeps_to_the_read_level(monkeypatch: pytest.MonkeyPatch) -> None:
+    def lag(*_args: Any, **_options: Any) -> None:
+        raise driver.Unavailable("this node lags", "too slow")
+
+    monkeypatch.setattr(ProcessNode, "read_barrier", lag)
+    with reads("leader"):
+        batches.execute([(INSERT, ["a", 1])])
+        with pytest.raises(Unavailable, match="lags"):
+            batches.execute(["SELECT name FROM ledger_account"])
 
 
 def test_each_statement_has_an_answer() -> None:
