@@ -55,9 +55,9 @@ def update(queryset: QuerySet[Any] | Manager[Any], **values: Any) -> None:
 
 
 def insert(instance: Model, *, using: str | None = None) -> None:
-    """Queue the insert of an object. Its primary key is not filled in, and the signals of ``save()`` are not sent.
+    """Queue the insert of an object. It fills in no primary key, and sends no signals.
 
-    Multi-table inheritance is not supported.
+    It supports no multi-table inheritance, ``order_with_respect_to``, or UUID key of None.
     """
     model = type(instance)
     meta = (model._meta.concrete_model or model)._meta

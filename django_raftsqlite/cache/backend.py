@@ -55,9 +55,9 @@ class GroupCache(StandardCache):
 
     In a transaction that has written:
 
-    - ``set``, ``delete`` and the like return at once, and ``delete_pattern`` returns 0. The ``atomic()`` block waits
-      for them after its COMMIT. ``add``, ``incr``, locks and sessions still wait, because they need a result.
-    - Deletions are repeated after COMMIT, except for a key that the transaction has set or added.
+    - ``set``, ``delete``, ``get_or_set`` and the like answer at once from this machine's entries, and
+      ``delete_pattern`` returns 0. They are awaited after COMMIT. Locks, sessions, ``add`` and ``incr`` wait.
+    - Deletions are repeated after COMMIT. Those by name spare keys that the transaction has set or added.
     - If ``LOCATION`` is the site's own database, cache writes are part of the transaction, and can raise its errors.
       A rollback undoes them and their locks, but an entry from before the transaction stays deleted.
     - Such a write stays behind a queued or dropped write of its key. If it needs an answer, it waits for

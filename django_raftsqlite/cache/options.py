@@ -49,12 +49,10 @@ def alias_of(location: object) -> str:
 
 
 @cache
-def session_keys(engine: str) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Return the key prefixes of all sessions, and of those that the engine *owns*, with no copy in a database."""
-    standard = import_module(f"{SESSIONS}backends.cache").SessionStore
-    if engine.startswith(SESSIONS):
-        return (SESSIONS,), (standard.cache_key_prefix,) if engine == standard.__module__ else ()
-    store = import_module(engine).SessionStore
+def session_keys(engine: str) -> tuple[tuple[str, ...], ...]:
+    """Return the key prefixes of all sessions, of those in no database, and of those that Django's own code saves."""
+    standard, store = import_module(f"{SESSIONS}backends.cache").SessionStore, import_module(engine).SessionStore
     prefix = getattr(store, "cache_key_prefix", SESSIONS)
+    only_here = (prefix,) if prefix and issubclass(store, standard) else ()
     # Django's save() creates a session with add(), so its set() only ever changes one.
-    return (SESSIONS, prefix), (prefix,) if prefix and store.save is standard.save else ()
+    return (SESSIONS, prefix), only_here, only_here if store.save is standard.save else ()

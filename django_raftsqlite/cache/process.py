@@ -50,12 +50,14 @@ class Change(NamedTuple):
 
     ``stored`` is None for a deletion, and ``ends`` comes from :meth:`ProcessCache.end`. ``awaited`` means that the
     author is still waiting, so other writes may come first. A change of a whole space concerns the keys of ``globs``.
+    A change that ``keeps`` the entry's value, whatever that is by then, shows only its ``ends``.
     """
 
     stored: Stored | None
     ends: float = inf
     awaited: bool = False
     globs: frozenset[str] = frozenset("*")
+    keeps: bool = False
 
 
 GONE = Change(None)
@@ -74,10 +76,10 @@ class ProcessCache:
 
     ``_changes`` holds the writes that are not applied yet, so that the process reads its own writes. It also holds
     the keys of dropped writes. Those keys are *owed*: they are hidden until the cluster has deleted them, which a
-    thread retries until :meth:`close`.
+    thread retries until :meth:`close`. ``_keeping`` holds the later changes that keep a value, and so replace none.
 
-    Any thread may read ``_changes``. ``_lock`` keeps its updates in the order of the queue, and is never held while
-    waiting for the cluster.
+    Any thread may read both. ``_lock`` keeps their updates in the order of the queue, and is never held while waiting
+    for the cluster.
     """
 
     def __init__(self, alias: str, store: Store) -> None:
@@ -95,6 +97,7 @@ class ProcessCache:
         self._lock = threading.RLock()
         self._settling = Condition(self._lock)
         self._changes: dict[Key, Change] = {}
+        self._keeping: dict[Key, Change] = {}
         self._owed: dict[Key, Change] = {}
         self._joined: dict[int, Joined] = {}
         self._owed_file = OwedFile(store.folder)
@@ -134,21 +137,24 @@ class ProcessCache:
         joined = self._joined_transaction() if self._joined else None
         if joined is not None and not joined.has(space, key):
             joined = None
-        if self._changes and not lasting and joined is None and (change := self._changed(space, key)) is not None:
-            return change.stored, 0 if change.stored is None else change.ends - self._elapsed()
+        shows_changes = not lasting and joined is None
+        keeping = self._keeping.get((space, key)) if self._keeping and shows_changes else None
+        if self._changes and shows_changes and (change := self._changed(space, key)) is not None:
+            return change.stored, 0 if change.stored is None else (keeping or change).ends - self._elapsed()
         rows = (joined or self.store).look(GET, (space, key))
         self.marks.seen = object()
         if not rows:
             return None, 0
         stored, expires, self._newest = rows[0]
-        return stored, inf if expires is None else expires - self.now()
+        left = inf if expires is None else expires - self.now()
+        return stored, keeping.ends - self._elapsed() if keeping and left > 0 else left
 
     def get_many(self, space: str, keys: Iterable[str]) -> dict[str, Stored]:
         found: dict[str, Stored] = {}
         left: list[str] = []
         joined = self._joined_transaction()
         for key in keys:
-            if not (self.differs(space, key) or (joined is not None and joined.has(space, key))):
+            if not (self.differs(space, key) or (space, key) in self._keeping or (joined and joined.has(space, key))):
                 left.append(key)
             elif (stored := self.get(space, key)) is not None:
                 found[key] = stored
@@ -254,9 +260,10 @@ class ProcessCache:
     def _is_queued(self, space: str, key: str | None) -> bool:
         with self._lock:
             if key is None:
-                return any(where == space and not change.awaited for (where, _), change in self._changes.items())
-            change = self._changed(space, key)
-        return change is not None and not change.awaited
+                every = [*self._changes.items(), *self._keeping.items()]
+                return any(where == space and not change.awaited for (where, _), change in every)
+            changes = self._changed(space, key), self._keeping.get((space, key))
+        return any(change and not change.awaited for change in changes)
 
     def execute_in(self, joined: Joined, statements: Sequence[Asked], keys: Collection[Key]) -> list[Result] | None:
         """As :meth:`execute`, in the caller's transaction."""
@@ -346,7 +353,7 @@ class ProcessCache:
         cluster has a stale value, which must not be incremented. With ``marked``, the write raises the marks.
         """
         for key in after:
-            if key in self._changes and self._prepare():
+            if (key in self._changes or key in self._keeping) and self._prepare():
                 self._settle(key)
         for last in (False, True):
             if not self._prepare():
@@ -380,6 +387,10 @@ class ProcessCache:
                 return None
             changes = dict(changes)
             for key, change in changes.items():
+                if change.keeps:
+                    self._keeping[key] = change
+                    continue
+                self._keeping.pop(key, None)
                 if "*" not in change.globs and (earlier := self._changes.get(key)):  # a pattern replaces no other
                     changes[key] = change._replace(globs=change.globs | earlier.globs)
                     if key in self._owed:
@@ -391,16 +402,19 @@ class ProcessCache:
 
     def _current(self, changes: Mapping[Key, Change]) -> list[Key]:
         """Return the keys whose changes no later write has replaced. The caller holds ``_lock``."""
-        return [key for key, change in changes.items() if self._changes.get(key) is change]
+        return [key for key, change in changes.items() if self._pending_like(change).get(key) is change]
+
+    def _pending_like(self, change: Change) -> dict[Key, Change]:
+        return self._keeping if change.keeps else self._changes
 
     def _settle(self, key: Key) -> None:
         """Wait until the cluster has this process's earlier write to a key. Raises Unavailable."""
         for _ in range(2):  # the earlier write may be dropped, and its key must then be deleted
             if key in self._owed and not self._delete_dropped():
                 break
-            change = self._changes.get(key)
             with self._settling:
-                self._settling.wait_for(lambda change=change: self._changes.get(key) is not change, MAX_WAIT_SECONDS)  # type: ignore[misc]
+                earlier = [{key: pending[key]} for pending in (self._changes, self._keeping) if key in pending]
+                self._settling.wait_for(lambda each=earlier: not any(map(self._current, each)), MAX_WAIT_SECONDS)  # type: ignore[misc]
             if key not in self._owed:
                 return
         raise Unavailable(
@@ -428,17 +442,17 @@ class ProcessCache:
         if error is None:
             self._applied(changes)
         else:
-            if ENTRIES.is_missing(error):  # the cluster was restored, say
+            if missing := ENTRIES.is_missing(error):  # the cluster was restored, say; wait() repeats the write
                 self._ready = False
-            self._drop(changes, error)
+            self._drop(changes, None if missing and any(change.awaited for change in changes.values()) else error)
 
     def _applied(self, changes: Mapping[Key, Change]) -> None:
         self._outage.end()
         with self._lock:
             done = self._current(changes)
             for key in done:
-                del self._changes[key]
-            self._owed_file.discard(done)
+                del self._pending_like(changes[key])[key]
+            self._owed_file.discard([key for key in done if key not in self._changes])
             self._settling.notify_all()
             if self._owed:
                 self._wake.set()
@@ -451,6 +465,7 @@ class ProcessCache:
             dropped = {*self._current(changes), *(key for key in changes if key[1] is None)}
             for key in dropped:
                 self._changes[key] = self._owed[key] = GONE
+                self._keeping.pop(key, None)
             if len(self._owed) > MOST_OWED:
                 single = [key for key in self._owed if key[1] is not None]
                 self._owed = {(space, None): GONE for space, _ in self._owed}

@@ -78,7 +78,7 @@ class StandardCache(BaseCache):
         self._limits = Limits(self._max_entries if limited else inf, size, self._cull_frequency)
         self._alias = alias_of(location)
         self._space = str(self.key_prefix)
-        self._sessions, self._own_sessions = session_keys(settings.SESSION_ENGINE)
+        self._sessions, self._only_here, self._own_sessions = session_keys(settings.SESSION_ENGINE)
         self._values = Values(self._space, [settings.SECRET_KEY, *settings.SECRET_KEY_FALLBACKS])
         self._misses: dict[str, Miss] = {}
 
@@ -214,7 +214,10 @@ class StandardCache(BaseCache):
                 value = self.get(key, MISSING, version=version)
             if value is MISSING:
                 value = default() if callable(default) else default
-                _, done = self._put({key: value}, SET if local.differs(self._space, name) else ADD, timeout, version)
+                # After a deletion, another request may have filled the key from the rows before this transaction.
+                deleted = any(work.will_repeat(self._delete, name) for work in self._after_commit(create=False))
+                sql = SET if deleted or local.differs(self._space, name) else ADD
+                _, done = self._put({key: value}, sql, timeout, version)
                 if isinstance(done, list) and not done[-1].rowcount:
                     return self.get(key, value, version=version)
         return value
@@ -228,21 +231,16 @@ class StandardCache(BaseCache):
         local, place = process_cache(self._alias), (self._space, name)
         stored, unreadable = self._look(name)
         session = self._is_session(key)
-        differs = local.differs(*place) and not session
-        if unreadable or (differs and stored is None):
+        if unreadable or (stored is None and local.differs(*place) and not session):
             return False
         applies = stored is not None
         if persist and applies:
             with suppress(exceptions.Error):
                 applies = local.entry(*place)[1] != inf
         asked: Asked = (PERSIST, place) if persist else (TOUCH, (milliseconds, *place))
-        changes: dict[Key, Change] = {}
-        if stored is not None and applies:
-            changes[place] = Change(stored, local.end(milliseconds))
-            if differs:
-                asked = (SET, (*place, milliseconds, self._size(name, stored), 0, stored))
+        changes: dict[Key, Change] = {place: Change(None, local.end(milliseconds), keeps=True)} if applies else {}
         done = self._write(changes, [asked], session=session)
-        return done[-1].rowcount > 0 if isinstance(done, list) else applies
+        return done[-1].rowcount > 0 if isinstance(done, list) else done and applies
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         """See BaseCache."""
@@ -270,7 +268,7 @@ class StandardCache(BaseCache):
         done = self._write(changes, first + counted, session=session)
         if isinstance(done, list):
             return sum(bool(alive) for result in done[-len(counted) :] for (alive,) in result.rows)
-        return there
+        return there if done else 0
 
     def clear(self) -> None:
         """Delete all entries with this cache's KEY_PREFIX."""
@@ -320,7 +318,7 @@ class StandardCache(BaseCache):
         for key, value in data.items():
             name = self.make_and_validate_key(key, version=version)
             kept = self._keep(key, name, value)
-            if not (self._is_own_session(key) or local.marks.may_store(self._misses.pop(name, None))):
+            if not (str(key).startswith(self._only_here) or local.marks.may_store(self._misses.pop(name, None))):
                 logger.debug("the value of %r is not cached: it may come from rows that have changed", key)
                 kept = None
             if kept is None:
@@ -348,7 +346,8 @@ class StandardCache(BaseCache):
         if seen or local.join(changes) is not None:
             return self._execute(statements, changes, seen=seen or None) or False
         if self._wait is None and not holders:
-            changes = {key: change._replace(awaited=True) for key, change in changes.items()}
+            adds = statements[-1][0] == ADD  # no thread may read a value that loses to another process's
+            changes = {key: each._replace(awaited=True, keeps=each.keeps or adds) for key, each in changes.items()}
         sent = local.send(changes, statements)
         if sent is None:
             return False

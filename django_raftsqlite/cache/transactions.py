@@ -48,6 +48,9 @@ class AfterCommit:
         """Delete entries again after COMMIT, because until then other requests can fill them from the old rows."""
         self._deleted.setdefault(delete, set()).update(name for name in names if name not in self._claimed)
 
+    def will_repeat(self, delete: Delete, name: str) -> bool:
+        return name in self._deleted.get(delete, ())
+
     def keep(self, delete: Delete, names: Iterable[str]) -> None:
         """Do not delete entries again that the transaction has set since."""
         self._deleted.get(delete, set()).difference_update(names)

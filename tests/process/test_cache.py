@@ -198,7 +198,7 @@ def test_without_a_leader_a_page_goes_on_and_the_host_makes_up_for_a_worker_that
         for machine in site.machines[:2]:
             machine.close()
         page = "[cache.set(f'key{n}', 'late') if n % 2 else cache.delete(f'key{n}') for n in range(20)]"
-        assert worker(page) == [True, None] * 10
+        assert worker(page) == [False, None] * 10
         worker.close()
         first = site.start(0, BOTH)
         wait_until("the keys are deleted", sees(first, "cache.keys('key*')", ["key20"]))

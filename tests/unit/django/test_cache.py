@@ -268,6 +268,17 @@ def test_an_old_value_never_comes_back(
         assert cache.get(name) in known[name]
 
 
+def test_a_write_that_is_repeated_in_a_new_table_is_not_logged_as_dropped(
+    cache: GroupCache, node: ProcessNode, caplog: pytest.LogCaptureFixture
+) -> None:
+    cache.set("a", 1)
+    write(node, f"DROP TABLE {TABLE}")
+    registry.process_cache("cache")._dropped._told = -batches.TOLD_EVERY
+    cache.set("a", 2)
+    assert cache.get("a") == 2
+    assert "dropped" not in caplog.text
+
+
 def test_a_value_that_was_not_signed_for_its_place_is_never_loaded(cache: GroupCache, node: ProcessNode) -> None:
     """Whoever can write to the table would run code in every web worker."""
     cache.set_many({"a": "mine", "b": "theirs"})
@@ -388,7 +399,7 @@ def test_without_a_leader_only_the_first_write_waits_and_all_are_made_up_for_by_
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     hold.set()
-    cache.set_many({"first": "old", "set": "old", "deleted": "old", "other": "old"})
+    cache.set_many({"first": "old", "set": "old", "deleted": "old", "touched": "old", "other": "old"})
     hold.clear()
     request.getfixturevalue("leaderless")
     registry.process_cache("cache")._dropped._told = -batches.TOLD_EVERY
@@ -396,7 +407,8 @@ def test_without_a_leader_only_the_first_write_waits_and_all_are_made_up_for_by_
     assert "writes to the cache in database 'cache' are dropped" in caplog.text
     with mock.patch.object(process.ProcessCache, "_await", side_effect=AssertionError("it waits again")):
         assert cache.set_many({"set": "late"}) == ["set"]
-        assert cache.delete("deleted")
+        assert not cache.delete("deleted"), "or each process could redeem the same token"
+        assert not cache.touch("touched"), "or the holder of a mutex would go on without it"
     assert cache.get_many(["first", "set", "deleted", "other"]) == {"other": "old"}
     hold.set()
     eventually(lambda: len(rows(node, cache)) == 1, "the keys are deleted without another call")
@@ -509,6 +521,60 @@ def test_a_late_write_that_stores_nothing_leaves_a_mutex_to_its_holder(
     local._delete_dropped()
     assert rows(node, cache, "value") == [2 if verb == "delete" else 1]
     assert not list(node.config.folder.glob("*.owed"))
+
+
+def write_elsewhere(node: ProcessNode, cache: GroupCache, key: str, value: int) -> None:
+    """Set a key as another process would, past this one's queue."""
+    write(node, SET, cache.key_prefix, cache.make_key(key), None, 0, 0, value)
+
+
+@pytest.mark.parametrize("wait", ["sessions"])
+@pytest.mark.parametrize("first", ["touch", "get_or_set"])
+def test_a_touch_behind_another_write_stores_no_value(
+    cache: GroupCache, node: ProcessNode, hold: threading.Event, first: str
+) -> None:
+    hold.set()
+    cache.add("hits" if first == "touch" else "other", 1)
+    hold.clear()
+    getattr(cache, first)("hits", 50)
+    assert cache.touch("hits", 100)
+    write_elsewhere(node, cache, "hits", 2)
+    if first == "touch":
+        assert (cache.get("hits"), cache.get_many(["hits"]), cache.ttl("hits")) == (2, {"hits": 2}, 100)
+    hold.set()
+    assert cache.incr("hits") == 3
+    assert 50 < (cache.ttl("hits") or 0) <= 100
+
+
+def test_no_thread_reads_a_value_that_loses_in_get_or_set(
+    cache: GroupCache, node: ProcessNode, hold: threading.Event
+) -> None:
+    hold.set()
+    cache.set("other", 0)
+    hold.clear()
+    with ThreadPoolExecutor() as pool:
+        loser = pool.submit(cache.get_or_set, "secret", 1)
+        eventually(lambda: not batches.sender(node, 10.0).flush(0), "its write is on its way")
+        seen = cache.get("secret")
+        write_elsewhere(node, cache, "secret", 2)
+        hold.set()
+        assert (seen, loser.result()) == (None, 2)
+
+
+@pytest.mark.usefixtures("site")
+def test_get_or_set_after_a_deletion_in_a_transaction_replaces_what_came_from_the_old_rows(
+    cache: GroupCache, node: ProcessNode
+) -> None:
+    def new_price() -> int:
+        write_elsewhere(node, cache, "price", 1)
+        return 2
+
+    cache.set("price", 1)
+    with writing():
+        cache.delete("price")
+        rows(node, cache)
+        assert cache.get_or_set("price", new_price) == 2
+    assert cache.get("price") == 2
 
 
 @pytest.mark.usefixtures("node")

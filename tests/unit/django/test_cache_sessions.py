@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import os
 import shutil
+import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
@@ -25,6 +27,7 @@ from django.test import Client, override_settings
 from django.urls import path
 
 from django_raftsqlite import exceptions
+from django_raftsqlite.cache.ordering import Marks
 from django_raftsqlite.checks.caches import of_caches
 from django_raftsqlite.configuration import TEST, configure
 from django_raftsqlite.node.registry import close_node, open_node
@@ -191,6 +194,23 @@ def test_a_session_that_is_deleted_while_it_is_saved_stays_deleted(site: InProce
     with mock.patch.object(caches["default"], "get", get_before_a_logout), pytest.raises(UpdateError):
         session.save()
     assert cache.get(session.cache_key) is None
+
+
+def test_an_engine_with_its_own_save_loses_no_session_while_the_site_lags(
+    site: InProcessMachines, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Logging(SessionStore):
+        def save(self, must_create: bool = False) -> None:
+            super().save(must_create)
+
+    monkeypatch.setitem(sys.modules, "logging_engine", SimpleNamespace(SessionStore=Logging))
+    with override_settings(SESSION_ENGINE="logging_engine", CACHES={"default": CACHE}):
+        session = Logging()
+        session.create()
+        monkeypatch.setattr(Marks, "may_store", lambda *_: False)
+        session["user"] = "anna"
+        session.save()
+        assert Logging(session.session_key).get("user") == "anna"
 
 
 def test_cached_db_still_fills_the_cache_with_set(site: InProcessMachines) -> None:
