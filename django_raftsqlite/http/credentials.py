@@ -6,6 +6,7 @@ places where SQLite does not ask an authorizer: implicit join conditions, and `R
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from itertools import pairwise, takewhile
 
@@ -15,6 +16,8 @@ from django.core.exceptions import ImproperlyConfigured
 
 from ..sqlite.text import outer_tokens, quoted, target_table, tokens, traits, without_comments
 from .limits import Refused
+
+logger = logging.getLogger("django_raftsqlite.http")
 
 Hidden = frozenset[tuple[str, str]]
 """Tables and columns, in lower case."""
@@ -59,9 +62,14 @@ def hidden_columns() -> Hidden:
             f'RAFTSQLITE_HTTP_CREDENTIALS is {more!r}: write a list such as ["shop_customer.api_key"]'
         )
     found = {tuple(each.rsplit(".", 1)) for each in (*_WELL_KNOWN, *more)}
+    unknown = {each.replace('"', "").lower(): each for each in more}
     for model in apps.get_models():
         names = [name for base in model.__mro__ for name in _FIELDS.get(base.__name__, ())]
         found |= {(each.model._meta.db_table, str(each.column)) for each in model._meta.fields if each.name in names}
+        for each in model._meta.local_fields:
+            unknown.pop(f"{model._meta.db_table}.{each.column}".replace('"', "").lower(), None)
+    for name in unknown.values():
+        logger.warning("RAFTSQLITE_HTTP_CREDENTIALS: %r is no model's table.column, so it may hide nothing", name)
     for cache in settings.CACHES.values():  # sessions may be kept there
         if str(cache.get("BACKEND")).endswith(".DatabaseCache"):
             found |= {(str(cache["LOCATION"]), column) for column in ("cache_key", "value")}

@@ -148,6 +148,12 @@ def test_an_operator_can_name_more_columns(client: Client, node_config: NodeConf
             hidden_columns()
 
 
+def test_a_listed_column_that_no_model_has_causes_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+    with override_settings(RAFTSQLITE_HTTP_CREDENTIALS=["Auth_User.Email", "auth.User.email", "auth_user.mail"]):
+        hidden_columns()
+    assert [each.args for each in caplog.records] == [("auth.User.email",), ("auth_user.mail",)]
+
+
 def test_the_table_of_a_projects_own_user_model_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(get_user_model()._meta, "db_table", "Shop_Customer")
     assert ("shop_customer", "password") in hidden_columns()
