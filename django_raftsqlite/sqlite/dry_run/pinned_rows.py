@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from ..entry import AccessSet, Pinned, SQLiteValue
 from ..replay.write_sets import row_hash
 from ..sql.table_keys import TableKeys
-from ..text import quoted
+from ..text import quoted, replaces, traits
 from .touched_rows import TouchedRow, TouchedRows
 
 
@@ -69,6 +69,10 @@ def _why_not_pinned(touched: TouchedRows, rows: list[TouchedRow], rowcount: int)
         return f"one statement's rows of {table.name} were too many, too large or not known"
     operations = {row.operation for row in rows}
     unnamed = not table.is_named_by_rowid and any(None in table.identify(row.values) for row in rows)
+    # A row that REPLACE has put in its own place looks updated, but its deletion may have affected the other rows.
+    affects = "UPDATE" in operations and len(touched.rows) > 1 and (table.cascades or table.uniques)
+    if affects and traits(touched.sql).insert and (table.replaces_rows or replaces(touched.sql)):
+        operations.add("DELETE")
     if not rows or len(rows) != rowcount or unnamed or ("DELETE" in operations and len(operations) > 1):
         return f"a statement replaced rows of {table.name}, or changed their primary keys"
     return ""

@@ -87,7 +87,7 @@ class TouchedRows:
     ) -> None:
         self._connection = connection
         self._keys_of = keys_of
-        self._sql = sql
+        self.sql = sql
         self._all_rows = all_rows
         self._only_small = only_small
         self._most_rows = lock_modes.MAX_ROWS if all_rows else LARGE_ROWS
@@ -112,7 +112,7 @@ class TouchedRows:
 
     def record(self, run: Callable[[], Result], shadow: frozenset[str]) -> Result:
         """Run the write by calling ``run``. Changes of the ``shadow`` tables are left out."""
-        if _only_adds_rows(self._sql, self.target):
+        if _only_adds_rows(self.sql, self.target):
             return self._watch(run, shadow, None)
 
         def is_recorded(table: str) -> bool:
@@ -261,7 +261,7 @@ class TouchedRows:
         """Return the locks on the rows and on their new unique values, or on their tables."""
         if self._locks is not None:
             return self._locks
-        mode = LOCKED | CHANGED | (KEY if self.tables and traits(self._sql).verb == "DELETE" else 0)
+        mode = LOCKED | CHANGED | (KEY if self.tables and traits(self.sql).verb == "DELETE" else 0)
         locks = self._locks = [RowLock(table, WHOLE, mode) for table in sorted(self.tables)]
         for row in self.rows:
             locks.append(row.lock)
@@ -271,7 +271,7 @@ class TouchedRows:
 
     def found(self) -> Found | None:
         """Return the rows that an UPDATE or DELETE has found in its table, or None if they are not known."""
-        if (table := self.target) is None or self.tables or traits(self._sql).insert:
+        if (table := self.target) is None or self.tables or traits(self.sql).insert:
             return None
         keys = [table.identify(row.values) for row in self.rows if row.table.name == table.name]
         return Found({"": table.identity.expressions}, keys)

@@ -83,6 +83,7 @@ class TableKeys:
     has_rowid: bool
     has_triggers: bool
     ignores_collisions: bool
+    replaces_rows: bool
     unique_columns: frozenset[str]
     has_immediate_parents: bool
     is_plain: bool
@@ -194,6 +195,7 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
         has_rowid=not kinds[0][0],
         has_triggers=has_triggers,
         ignores_collisions=("CONFLICT", "IGNORE") in pairwise(words),
+        replaces_rows=("CONFLICT", "REPLACE") in pairwise(words),
         unique_columns=frozenset(quoted(name) for name, _ in described if folded(name) in indexed),
         has_immediate_parents=has_immediate_parents,
         is_plain=not (has_triggers or resolves_conflicts or has_immediate_parents),
