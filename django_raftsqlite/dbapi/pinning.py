@@ -148,12 +148,17 @@ def has_automatic_ids(statement: Statement, ids: NewIds) -> bool | None:
     Explicit ids must not be reserved: another writer would get the next one, which the transaction may name later.
     """
     columns = _columns(statement.sql)
-    if columns is not None and columns.isdisjoint((folded(ids.column), *_ROWID_NAMES)):
+    if columns is not None and columns.isdisjoint({folded(ids.column), *_rowid_names(statement.sql)}):
         return True
     try:
         return pin(statement, ids, _parse_recent) is not None
     except CannotPin:
         return None
+
+
+def _rowid_names(sql: str) -> frozenset[str]:
+    """Return the names that may stand for the rowid. In Django's quotes, ``oid`` is a model's field."""
+    return _ROWID_NAMES - {"oid"} if '"oid"' in sql else _ROWID_NAMES
 
 
 @cached_if_short(256)
@@ -183,13 +188,13 @@ def pin(statement: Statement, ids: NewIds, parse: _Parse | None = None) -> str |
     Each row of VALUES uses up one id, even if it is ignored or updates another row. Raise CannotPin for other forms
     of INSERT, and if the ids cannot be reserved.
     """
-    column = folded(ids.column)
-    columns, *rows = (parse or _parse)(statement.sql, _ROWID_NAMES | {column})
+    column, rowid_names = folded(ids.column), _rowid_names(statement.sql)
+    columns, *rows = (parse or _parse)(statement.sql, rowid_names | {column})
     names = [folded(value.tokens[0].name) for value in columns]
     given = [row[names.index(column)] for row in rows] if column in names else []
     if given and all(_is_explicit(value, statement) for value in given):
         return None
-    automatic = _ROWID_NAMES.isdisjoint(names) and all(_text(value) == "NULL" for value in given)
+    automatic = rowid_names.isdisjoint(names) and all(_text(value) == "NULL" for value in given)
     if not (automatic and ids.reservable) or ids.last - ids.first + 1 != len(rows):
         raise CannotPin
     if given:

@@ -32,7 +32,7 @@ def narrowed_write(sql: str, columns: Sequence[str], keys: Collection[Row]) -> t
     starts, written = zip(*(each for each in located_tokens(sql) if each[1].text != ";"), strict=True)
     words = [token.text.upper() for token in written]
     alias, clause, picks = target_table(sql), "WITH", False
-    where, end = None, starts[-1] + len(words[-1])
+    where, end = None, starts[-1] + len(written[-1].text)
     openers: list[str] = []  # the word before each open parenthesis
     for place, word in enumerate(words):
         if word == "(":
