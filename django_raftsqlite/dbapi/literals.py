@@ -14,11 +14,6 @@ from .types import adapt_all
 MAX_PARAMETERS: Final = 32_766
 """The maximum number of parameters in a default build of SQLite (SQLITE_MAX_VARIABLE_NUMBER)."""
 
-_TOKEN = re.compile(
-    r"""'(?:[^']|'')*' | "(?:[^"]|"")*" | `[^`]*` | \[[^\]]*\] | --[^\n]* | /\*.*?\*/ | \? | \bBY\b""",
-    re.VERBOSE | re.DOTALL | re.IGNORECASE,
-)
-
 
 def with_literals(sql: str, parameters: Sequence[Any]) -> tuple[str, Sequence[SQLiteValue]]:
     """Return the SQL and the remaining parameters after inlining enough parameters to meet SQLite's limit.
@@ -31,29 +26,28 @@ def with_literals(sql: str, parameters: Sequence[Any]) -> tuple[str, Sequence[SQ
     values = iter(adapted)
     surplus = len(adapted) - MAX_PARAMETERS
     remaining: list[SQLiteValue] = []
-    after_by = False
+    code = masked(sql)
+    by = re.search(r"\bBY\b", code, re.IGNORECASE)
     write = _literal if sum(_literal(each) is not None for each in adapted) >= surplus else _expression
 
     def replace(match: re.Match[str]) -> str:
-        nonlocal surplus, after_by
-        text = match[0]
-        if text != "?":
-            after_by = after_by or text.upper() == "BY"
-            return text
+        nonlocal surplus
+        if code[match.start()] != "?":  # it is in a text, a name or a comment
+            return "?"
         value = next(values)
         literal = write(value) if surplus > 0 else None
         if literal is None:
             remaining.append(value)
-            return text
+            return "?"
         surplus -= 1
-        if after_by and isinstance(value, int):
+        if by and by.start() < match.start() and isinstance(value, int):
             return f" ({literal}+0) "  # In ORDER BY and GROUP BY, a bare integer would be the number of a column.
         return f" {literal} "  # Without the spaces, "10-?" would become "10--5", which begins a comment.
 
-    if re.search(r"\?\d", masked(sql)) is not None:
+    if re.search(r"\?\d", code) is not None:
         return sql, adapted
     try:
-        text = _TOKEN.sub(replace, sql)
+        text = re.sub(r"\?", replace, sql)
     except StopIteration:  # There are more placeholders than values.
         return sql, adapted
     return text, (*remaining, *values)
