@@ -132,6 +132,11 @@ def on_interruption(cleanup: Callable[[], object]) -> None:
         cleanups.append(cleanup)
 
 
+def is_amid_statement() -> bool:
+    """Return whether this thread is running an :func:`interruptible` method."""
+    return threading.get_ident() in _cleanups
+
+
 def interruptible(method: _Method) -> _Method:
     """Make a method clean up after an interruption, and then raise that as it was raised.
 

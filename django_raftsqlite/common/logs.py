@@ -14,6 +14,8 @@ import threading
 from collections.abc import Iterator
 from contextlib import suppress
 
+from .interruptions import is_amid_statement
+
 OWN_THREADS = "raftsqlite"
 """The prefix of the names of this package's threads."""
 NAMES = (
@@ -102,7 +104,8 @@ class PackageLogger(logging.Logger):
     def callHandlers(self, record: logging.LogRecord) -> None:  # noqa: N802, RUF100 - logging's name
         """Pass the record to the handlers of this logger and its ancestors, directly or through the queue."""
         handlers = list(_handlers(self))
-        if not handlers or not (self.name == AMID or threading.current_thread().name.startswith(OWN_THREADS)):
+        is_amid = self.name == AMID or is_amid_statement()
+        if not handlers or not (is_amid or threading.current_thread().name.startswith(OWN_THREADS)):
             super().callHandlers(record)
             return
         for handler in handlers:

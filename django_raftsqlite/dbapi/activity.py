@@ -8,11 +8,11 @@ import threading
 import time
 
 from ..common.clock import monotonic
-from ..exceptions import TransactionConflict
 from ..node.api import Author, Node
 from ..node.messages.locks import JOB_WORK, WORK_UNIT, Owner
 from ..node.start.greenlets import who_replaced_threads
 from ..sqlite.text import shortened
+from .errors import rolled_back
 from .waiting.warning import WARN_AFTER_SECONDS, caller, warn_if_others_waited
 
 _STATEMENT_WORK = 10
@@ -53,10 +53,7 @@ class Activity:
     def note_lineage(self, lineage: bytes) -> None:
         """Raise TransactionConflict if the database was restored while the transaction was open."""
         if self.lineage not in (None, lineage):
-            raise TransactionConflict(
-                "the transaction was rolled back: the database was restored while it was open; nothing of it was "
-                "committed and it can be retried as a whole"
-            )
+            raise rolled_back("the database was restored while it was open")
         self.lineage = lineage
 
     def note_thread(self) -> None:

@@ -233,7 +233,7 @@ class Connection:
         """Make the open transaction, if any, take the write lease at the next statement and keep it to the end.
 
         Call ``connection.connection.keep_turn()`` inside ``atomic()``, before the first query. Nobody can then change
-        what the transaction reads. All other writers of the cluster wait until it ends, or until they time out.
+        what the transaction reads. Other writers wait until it ends, or time out. A late call can deadlock.
         """
         with self.lock:
             self._executor.keep_turn()

@@ -18,6 +18,7 @@ from ..exceptions import (
     NotSupportedError,
     OperationalError,
     ProgrammingError,
+    TransactionConflict,
 )
 from ..sqlite.determinism.connections import SQLiteConnection
 from ..sqlite.errors import POSTGRESQL_CODES, StatementError, convert_error
@@ -83,6 +84,11 @@ def coded(error: Error, code: int) -> Error:
 def operational(message: str) -> Error:
     """Return an OperationalError with the code SQLITE_ERROR, as if SQLite had reported it."""
     return coded(OperationalError(message), apsw.SQLITE_ERROR)
+
+
+def rolled_back(why: str) -> TransactionConflict:
+    """Return the error for a transaction that cannot go on."""
+    return TransactionConflict(f"the transaction was rolled back: {why}; it can be retried as a whole")
 
 
 def from_statement(error: StatementError) -> Exception:

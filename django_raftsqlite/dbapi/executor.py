@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import apsw
 
@@ -31,7 +31,7 @@ from ..sqlite.determinism.capabilities import c_functions_of_statement
 from ..sqlite.entry import Base, Counts, Fence, Parameters, Result, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.sql import pragmas
-from ..sqlite.sql.classify import Classified, Kind, classify, classify_read, may_count, names_private
+from ..sqlite.sql.classify import Classified, Kind, classify, classify_read, may_count, private_names
 from ..sqlite.sql.direct_writes import Schema
 from ..sqlite.tables import read_base, read_protocol
 from ..sqlite.text import DEFINING, DML, has_keyword, masked, statements, traits
@@ -45,12 +45,15 @@ from .literals import MAX_PARAMETERS, with_literals
 from .locking.owner import RowLocked
 from .read_committed.transaction import ReadCommittedTransaction
 from .reading import Answer, Reader, Readers, bind, moment
+from .script import Read
 from .serializable import SerializableTransaction
 from .transaction import Transaction
 from .types import adapt_all
 from .waiting.deadline import Deadline, Limits, wait_for_write_lock
 from .waiting.modes import POLICIES, Mode, Policy
 from .waiting.warning import WARN_AFTER_SECONDS, caller, warn_if_others_waited
+
+_T = TypeVar("_T")
 
 _LOG_TIME = re.compile(r"\braftsqlite_time\s*\(\s*\)", re.IGNORECASE)
 
@@ -78,6 +81,7 @@ class Executor:
     ) -> None:
         self.read_committed = self.relaxes_immediate = self.is_like_psycopg = False
         self._patient = patient
+        self._is_busy = False  # whether a statement is under way, and is not just reading this node's file
         self._protocol = 0
         self._seen: Base | None = None  # what a transaction's session saw that this node's file may still lack
         self._awaited: Base | None = None
@@ -132,25 +136,43 @@ class Executor:
             self._committed()
 
     def _recover(self, interruption: BaseException) -> None:
+        self._is_busy = False
         if self.transaction is not None:
             self.finish(partial(self.transaction.interrupted, interruption))
         self._readers.recover()
+
+    def _alone(self, action: Callable[..., _T], *arguments: Any) -> _T:
+        """Call ``action``, unless it has interrupted another that may have left the transaction half changed."""
+        if self._is_busy and self.transaction is not None:
+            raise ProgrammingError(
+                "This connection is in the middle of a transaction's statement. A signal handler or finalizer must"
+                " not use it: let the handler set a flag, or raise an exception."
+            )
+        try:
+            self._is_busy = True
+            return action(*arguments)
+        finally:
+            self._is_busy = False
 
     @interruptible
     def commit(self) -> None:
         """Commit the open transaction, if there is one."""
         if self.transaction is not None:
-            self.finish(self.transaction.commit)
+            self._alone(self.finish, self.transaction.commit)
 
     @interruptible
     def rollback(self) -> None:
         """Roll back the open transaction, if there is one."""
         if self.transaction is not None:
-            self.finish(self.transaction.rollback)
+            self._is_busy = False  # a signal handler may close the connection at any time
+            self._alone(self.finish, self.transaction.rollback)
 
     @interruptible
     def run(self, sql: str, parameters: Any) -> Answer:
         """Run one statement."""
+        return self._alone(self._run, sql, parameters)
+
+    def _run(self, sql: str, parameters: Any) -> Answer:
         if type(parameters) in (tuple, list) and len(parameters) > MAX_PARAMETERS:
             sql, parameters = with_literals(sql, parameters)
         home = self._readers.home or self._readers.current()
@@ -187,11 +209,19 @@ class Executor:
     def _select(self, reader: Reader, sql: str, parameters: Any, classified: Classified) -> Answer:
         if reader.open or not self._readers.serves(reader):
             reader = self._readers.idle()
-        if classified.counting:
-            reader.connection.counters.continue_from(self.counting.counts())
-        answer = self.functions.select(reader, sql, parameters)
+        answer = self._run_on(reader, sql, parameters, classified)
         if "defer_foreign_keys" in self._pragmas and has_keyword(sql, "FROM"):
             self._end_deferral()  # Only a read of a table starts a transaction.
+        return answer
+
+    def _run_on(
+        self, reader: Reader, sql: str, parameters: Any, classified: Classified, read: Read | None = None
+    ) -> Answer:
+        if classified.counting:
+            reader.connection.counters.continue_from(self.counting.counts())
+        self._is_busy = False  # a SQL function may run further statements
+        answer = self.functions.select(reader, sql, parameters, read)
+        self._is_busy = True
         return answer
 
     def run_many(self, sql: str, sets: Iterable[Any]) -> int:
@@ -306,18 +336,15 @@ class Executor:
             raise TransactionConflict(
                 "this node's database was replaced with a healthy member's copy after this transaction began to read"
             )
-        counts = self.counting.counts() if classified.counting else None
-        if counts is not None:
-            reader.connection.counters.continue_from(counts)
-        if reader.private and names_private(reader.connection, sql):
+        read = None
+        if reader.private and private_names(reader.connection, sql):
             transaction.record_unrepeatable(sql, "used temporary or attached tables")
-            return self.functions.select(reader, sql, parameters)
-        if (why := self.functions.reader_only(sql)) is not None:
+        elif (why := self.functions.reader_only(sql)) is not None:
             transaction.record_unrepeatable(sql, f"needs its own connection ({why})")
-            return self.functions.select(reader, sql, parameters)
-        adapted = self._adapted(sql, parameters)
-        read = transaction.record(sql, adapted, counts)
-        return self.functions.select(reader, sql, adapted, read)
+        else:
+            parameters = self._adapted(sql, parameters)
+            read = transaction.record(sql, parameters, self._counts(classified, writes=False))
+        return self._run_on(reader, sql, parameters, classified, read)
 
     def _lock_unless_empty(
         self, transaction: SerializableTransaction, sql: str, parameters: Any, classified: Classified
@@ -332,15 +359,14 @@ class Executor:
         the rows count as locked, and the result is empty.
         """
         self._freshen()
-        reader, counts = self._readers.idle(), self._counts(classified, writes=False)
-        if counts is not None:
-            reader.connection.counters.continue_from(counts)
-        probe = self.functions.select(reader, sql, parameters)
+        probe = self._run_on(self._readers.idle(), sql, parameters, classified)
         if probe.stream is not None:
             probe.stream.close()
         elif not probe.rows:
             return probe
-        again = Statement(sql, self._adapted(sql, parameters), *moment(), counts=counts)
+        again = Statement(
+            sql, self._adapted(sql, parameters), *moment(), counts=self._counts(classified, writes=False)
+        )
         try:
             transaction.write(self._pragmas, reason=sql, unless_empty=again)
         except LeaseTimeout:
@@ -355,10 +381,9 @@ class Executor:
         self._begin()
         try:
             answer = self._read_in(self._opened, sql, parameters, classified)
-        except BaseException:
+            self.finish(self._opened.commit)
+        finally:
             self.rollback()
-            raise
-        self.commit()
         return answer
 
     def _write(self, sql: str, parameters: Any, classified: Classified) -> Answer:
@@ -517,6 +542,7 @@ class Executor:
         if result is None:
             assert failure is not None
             raise failure
+        result.lastrowid = transaction.inserted.observe() if transaction.inserted else None  # after any rerun
         return result
 
     def _counts(self, classified: Classified, *, writes: bool) -> Counts | None:
@@ -557,9 +583,7 @@ class Executor:
             reader.reusable = False
         if classified.pragma is not None and classified.pragma[1] is None and not classified.private:
             sql = f"PRAGMA {classified.pragma[0]}"
-        if classified.counting:
-            reader.connection.counters.continue_from(self.counting.counts())
-        answer = self.functions.select(reader, sql, parameters)
+        answer = self._run_on(reader, sql, parameters, classified)
         if answer.stream is not None:
             answer.stream.drain()
         if classified.dml:
@@ -574,11 +598,9 @@ class Executor:
         assert classified.pragma is not None
         name, value = classified.pragma
         transaction = self.transaction
-        deferring = name == "defer_foreign_keys" and transaction is not None
+        deferring = transaction if name == "defer_foreign_keys" else None
         if value is None:
-            now = self._pragmas.get(name, pragmas.STATE[name])
-            if deferring and transaction is not None:
-                now = int(transaction.defer_foreign_keys)
+            now = int(deferring.defer_foreign_keys) if deferring else self._pragmas.get(name, pragmas.STATE[name])
             return Answer(((name, None),), [(now,)])
         on = pragmas.boolean(value) or 0
         if transaction is not None:
@@ -586,8 +608,8 @@ class Executor:
                 return Answer()  # A no-op in a transaction: https://sqlite.org/pragma.html#pragma_foreign_keys
             if transaction.is_writing:
                 self._execute_in(transaction, f"PRAGMA {name} = {on}", None, classified, writes=True, undone=False)
-        if deferring and transaction is not None:
-            transaction.defer_foreign_keys = bool(on)
+        if deferring:
+            deferring.defer_foreign_keys = bool(on)
             return Answer()
         # No state pragma affects the result of a read, so the readers need no update.
         if on == pragmas.STATE[name]:
@@ -624,7 +646,7 @@ class Executor:
     def _open(self, mode: Mode, deadline: Deadline, **options: Any) -> Transaction:
         transaction = self._new(POLICIES[mode], deadline, **options)
         on_interruption(transaction.rollback)  # the caller never learns of a transaction that its statement began
-        self.transaction = transaction
+        self._is_busy, self.transaction = True, transaction
         return transaction
 
     def _able_to_write(self, transaction: Transaction) -> Transaction:
@@ -707,24 +729,15 @@ class Executor:
         except Exception as error:
             if classified.dml:
                 self.counting.changes = 0
-            self._explain(error)
+            if self._readers.current().private and "no such table" in str(error):
+                raise NotSupportedError(
+                    f"{error}; temporary and attached tables exist on this connection only and cannot be used after"
+                    " the first write of a transaction"
+                ) from error
             raise
         finally:
             if transaction.over:
                 self.transaction, self._seen = None, transaction.seen or self._seen
-
-    def _explain(self, error: Exception) -> None:
-        """Raise NotSupportedError if ``error`` is due to a table, function or collation local to this connection."""
-        text = str(error)
-        if self._readers.current().private and "no such table" in text:
-            missing = "temporary and attached tables exist"
-        elif self.functions.any_local and ("no such function" in text or "no such collation" in text):
-            missing = "functions and collations that are not registered with OPTIONS['functions'] exist"
-        else:
-            return
-        raise NotSupportedError(
-            f"{text}; {missing} on this connection only and cannot be used after the first write of a transaction"
-        ) from error
 
     def _adapted(self, sql: str, parameters: Any) -> Parameters:
         if isinstance(parameters, dict) or (parameters is not None and hasattr(parameters, "keys")):

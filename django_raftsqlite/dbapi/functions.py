@@ -31,6 +31,7 @@ from ..sqlite.determinism.names import (
     scan,
     schema_uses,
 )
+from ..sqlite.sql.classify import private_names
 from ..sqlite.text import traits
 from .errors import operational
 from .reading import Answer, Reader, Readers, bind, select
@@ -56,11 +57,6 @@ class Functions:
         self._shared: Names = frozenset()  # The names that a reader had before the first local name was added.
         self._loading = self._readers_load = False
         self._uses: tuple[object, SchemaUses] | None = None
-
-    @property
-    def any_local(self) -> bool:
-        """Whether this Connection may have a function, collation or module that other connections lack."""
-        return bool(self._local or self._impure)
 
     def is_projects(self, name: str) -> bool:
         """Return whether the project or an extension has registered a function of this lower-case name."""
@@ -206,8 +202,8 @@ class Functions:
 
     def check_locked_read(self, sql: str) -> None:
         """Raise NotSupportedError if the host cannot run a read, as it must once the transaction has the lease."""
-        why = self.reader_only(sql)
-        if why is not None:
+        self._check_tables(sql)
+        if (why := self.reader_only(sql)) is not None:
             raise NotSupportedError(
                 f"{why}, so a transaction cannot use it after its first write, with select_for_update(), or in the"
                 " mode IMMEDIATE (docs/functions.md)."
@@ -218,6 +214,7 @@ class Functions:
 
         Uses through the schema, such as in a trigger or an index, count too.
         """
+        self._check_tables(sql)
         unwritable = self._registry.unwritable
         if not (self._local or unwritable) or traits(sql).verb == "DROP":
             return
@@ -233,6 +230,16 @@ class Functions:
                 " write. With writes=True in OPTIONS['functions'], a write may use an extension's collations, and its"
                 f" functions without side effects. {_TEMP}"
             )
+
+    def _check_tables(self, sql: str) -> None:
+        """Refuse a statement that would find a replicated table in place of this connection's temporary one."""
+        reader = self._readers.current().connection
+        for name in sorted(private_names(reader, sql)) if reader.private else ():
+            if {("main",), ("temp",)} <= set(reader.execute("SELECT schema FROM pragma_table_list(?)", (name,))):
+                raise NotSupportedError(
+                    f"the temporary table {name} exists on this connection only, and cannot be used in or after a"
+                    f" replicated write; for the replicated table, write main.{name}"
+                )
 
     def _schema_uses(self) -> SchemaUses:
         connection = self._readers.current().connection

@@ -37,8 +37,8 @@ from ..sqlite.replay.write_sets import reservation
 from ..sqlite.sql.classify import FOR_UPDATE_SKIP_LOCKED, markers
 from ..sqlite.tables import read_base
 from .counting import Inserted
-from .errors import from_statement
-from .locking.owner import NEWEST, RowLocked, RowLocks, rolled_back, still_locked
+from .errors import from_statement, rolled_back
+from .locking.owner import NEWEST, RowLocked, RowLocks, still_locked
 from .locking.statements import LockingStatement, dry_run
 from .locking.write_set import TOO_LARGE
 from .pinning import NewRows, Pins

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from django_raftsqlite.common import logs
+from django_raftsqlite.common.interruptions import interruptible
 from tests.support.nodes import eventually
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -88,3 +89,10 @@ def test_a_line_of_another_thread_is_with_the_handler_at_once(slow: Slow) -> Non
     slow.may_go_on.set()
     logger.error("last")
     assert slow.all_here.is_set()
+
+
+def test_a_handler_is_not_called_in_the_middle_of_a_statement(slow: Slow) -> None:
+    interruptible(lambda _: logger.error("last"))(None)
+    assert not slow.lines
+    slow.may_go_on.set()
+    assert slow.all_here.wait(10)

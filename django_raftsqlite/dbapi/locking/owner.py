@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 from ...common.clock import monotonic
 from ...common.interruptions import raise_if_interruption
 from ...common.shortages import log_shortage
-from ...exceptions import Error, LeaseTimeout, TransactionConflict
+from ...exceptions import Error, LeaseTimeout
 from ...node.api import Ended, Node, WriteSession
 from ...node.messages.locks import (
     EXPIRED,
@@ -34,6 +34,7 @@ from ...sqlite import lock_modes
 from ...sqlite.entry import RowLock
 from ...sqlite.lock_modes import CHANGED, EVERYTHING, KEY, LOCKED, PROBE, SHARED, UNIQUE_VALUE, WHOLE, describe_key
 from ..activity import Activity
+from ..errors import rolled_back
 from ..freshness import expire_barriers
 from ..waiting.deadline import RETRY_SECONDS, Deadline, wait_for_write_lock
 
@@ -65,11 +66,6 @@ class RowLocked(Exception):
     def as_timeout(self) -> LeaseTimeout:
         """Return the error for a statement that does not wait."""
         return LeaseTimeout(f"database is locked (NOWAIT): {self}")
-
-
-def rolled_back(why: str) -> TransactionConflict:
-    """Return the error for a transaction that cannot go on."""
-    return TransactionConflict(f"the transaction was rolled back: {why}; it can be retried as a whole")
 
 
 def still_locked(holder: str) -> LeaseTimeout:

@@ -32,10 +32,11 @@ from ...sqlite.lock_modes import SHARED
 from ...sqlite.replay.write_sets import hash_rows
 from ...sqlite.sql.table_keys import TableKeys
 from ...sqlite.text import shortened
+from ..counting import Inserted
+from ..errors import rolled_back
 from ..pinning import CannotPin, has_automatic_ids, pin
 from ..transaction import Savepoint
 from .merging import merged, pinned_statement
-from .owner import rolled_back
 
 MERGE_AT = 100
 """The number of writes from which neighbours are merged."""
@@ -52,7 +53,7 @@ class Write:
 
     - ``statement`` repeats a write that has no pinned form, and ``encoded`` has the statements of a row-local one.
     - ``ran`` is the original statement, while that is what the speculative connection has run. ``ids`` are those that
-      it got there.
+      it got there. ``inserted`` is its new rowid, which a replay compares if no lock covers it (a virtual table).
     - ``renewed`` is the access set of a large statement's run that recorded all rows.
     - ``lock_mark`` is the point in the locks' journal to which a rollback of this write returns.
     - ``before`` has the committed hash of each row in the access set, once that has been read.
@@ -65,6 +66,7 @@ class Write:
     changes_rows: bool
     ran: Statement | None = None
     ids: NewIds | None = None
+    inserted: Inserted | None = None
     renewed: AccessSet | None = None
     undone: bool = True
     before: list[int] = field(default_factory=list)
@@ -281,7 +283,9 @@ def _repeat(execute: Callable[[Statement], Result], write: Write, *, is_same_sta
     (statement,) = write.replayed()
     result = execute(statement)
     found = result.access_set or AccessSet()
-    if result_digest(0, result) != statement.expect or not (is_same_state or found.digest == write.access_set.digest):
+    has_same_rows = is_same_state or found.digest == write.access_set.digest
+    has_same_rowid = write.access_set.locks or not write.inserted or write.inserted.again(result.lastrowid)
+    if result_digest(0, result) != statement.expect or not (has_same_rows and has_same_rowid):
         raise rolled_back(f"one of its statements would now give a different result: {shortened(statement.sql)!r}")
     return found
 

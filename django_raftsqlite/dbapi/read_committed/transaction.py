@@ -35,9 +35,9 @@ from ...sqlite.errors import StatementError
 from ...sqlite.lock_modes import EVERYTHING
 from ...sqlite.text import traits
 from ..counting import Inserted
-from ..errors import from_reader, from_statement
+from ..errors import from_reader, from_statement, rolled_back
 from ..locking import write_set
-from ..locking.owner import RowLocked, RowLocks, rolled_back
+from ..locking.owner import RowLocked, RowLocks
 from ..locking.pace import JobPace
 from ..locking.statements import FREE_RUNS, LockingStatement, RolledBack
 from ..locking.write_set import NOT_ROWS, Write, WriteSet
@@ -166,7 +166,6 @@ class ReadCommittedTransaction(Transaction):
             activity.note_duration(sql, monotonic() - activity.waited - locks.waited - began)
             if isinstance(run.outcome, StatementError):
                 raise from_statement(run.outcome) from run.outcome
-            self.inserted = None if run.outcome.lastrowid is None else Inserted(run.outcome.lastrowid)
             return run.outcome
 
     def _fail(self, error: BaseException, *, may_go_on: bool) -> None:
@@ -210,6 +209,7 @@ class ReadCommittedTransaction(Transaction):
                 self._recover(cause)
         if isinstance(run.outcome, Result) and (writes or run.needed):
             write.undone = undone
+            write.inserted = self.inserted = None if (rowid := run.outcome.lastrowid) is None else Inserted(rowid)
             self._write_set.add(write)
             self.activity.add_work(max(len(run.needed), run.outcome.rowcount))
         run.finish()

@@ -15,8 +15,8 @@ from ...node.api import LeaseLost, Moved, WriteSession
 from ...sqlite.dry_run.views import CommittedState
 from ...sqlite.entry import Fence, Result, Statement
 from ...sqlite.tables import read_base
-from ..errors import borrowed
-from ..locking.owner import RowLocked, rolled_back
+from ..errors import borrowed, rolled_back
+from ..locking.owner import RowLocked
 from ..locking.statements import LockingStatement, dry_run
 from ..locking.write_set import Write
 from ..waiting.lease_client import not_in_time

@@ -11,6 +11,7 @@ from ...common.clock import monotonic
 from ...exceptions import HostLost, LeaseTimeout, TransactionConflict
 from ...node.api import MAX_PAUSE_SECONDS, LeaseLost, LockTimeouts, Node, WriteSession, Yields
 from ..activity import Activity
+from ..errors import rolled_back
 from .deadline import Deadline, wait_for_write_lock
 from .modes import Policy
 
@@ -105,7 +106,4 @@ class LeaseClient:
 
 def not_in_time(error: Exception) -> TransactionConflict:
     """Return the error for a transaction that has lost the write lease for good."""
-    return TransactionConflict(
-        f"the transaction was rolled back: it lost the write lease ({error}) and did not get it back in time; "
-        "nothing of it was committed and it can be retried as a whole"
-    )
+    return rolled_back(f"it lost the write lease ({error}) and did not get it back in time")

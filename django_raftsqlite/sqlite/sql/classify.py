@@ -183,16 +183,14 @@ def may_count(sql: str) -> bool:
     )
 
 
-def names_private(connection: apsw.Connection, sql: str) -> bool:
-    """Return whether a read may use a temporary or attached table of this connection."""
+def private_names(connection: apsw.Connection, sql: str) -> set[str]:
+    """Return the names by which a statement may use a temporary or attached table of this connection."""
     schemas = {str(row[1]).lower() for row in connection.execute("PRAGMA database_list")} - {"main"}
     lists = [connection.execute(f"PRAGMA {quoted(schema)}.table_list").fetchall() for schema in schemas]
     tables = {str(row[1]).lower() for rows in lists for row in rows} - {"sqlite_schema"} | {"sqlite_temp_master"}
     names = ["", *(token.name.lower() for token in tokens(sql)), ""]
-    return any(
-        (name in tables and before != ".") or (name in schemas and following == ".")
-        for before, name, following in zip(names, names[1:], names[2:], strict=False)
-    )
+    places = zip(names, names[1:], names[2:], strict=False)
+    return {name for before, name, after in places if before != "." and name in (schemas if after == "." else tables)}
 
 
 def _begin(connection: apsw.Connection, sql: str, verb: str) -> Classified:

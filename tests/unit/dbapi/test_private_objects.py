@@ -92,3 +92,14 @@ def test_a_temporary_table_neither_hides_newer_rows_nor_outlives_its_rollback(si
     assert db.execute("SELECT count(*) FROM mine, unrelated").fetchall() == [(1,)]
     db.rollback()
     assert db.execute("SELECT * FROM sqlite_temp_master").fetchall() == []
+
+
+@pytest.mark.parametrize("read_committed", [False, True])
+@pytest.mark.parametrize("sql", ["SELECT count(*) FROM line", "INSERT INTO unrelated SELECT count(*) FROM line"])
+def test_a_table_is_never_read_in_place_of_the_temporary_one_that_hides_it(site, read_committed, sql):
+    db = site.connect()
+    db.read_committed = read_committed
+    db.executescript("CREATE TEMP TABLE line (a); CREATE TEMP TABLE name (a); BEGIN; DELETE FROM keyless")
+    with pytest.raises(NotSupportedError, match="emporary"):
+        db.execute(sql)
+    assert db.execute("SELECT name FROM main.line JOIN item ON item.id = line.item").fetchall() == [("a",)]
