@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 import apsw
 
@@ -742,14 +742,12 @@ class Executor:
     def _adapted(self, sql: str, parameters: Any) -> Parameters:
         if isinstance(parameters, dict) or (parameters is not None and hasattr(parameters, "keys")):
             try:
-                bound: Parameters = bind(self._readers.current(), sql, parameters)
+                return cast("Parameters", bind(self._readers.current(), sql, parameters))
             except Exception as error:
                 # The transaction may have created a table that the reader lacks. Running the statement reports any
                 # real error.
                 if not isinstance(error.__cause__, apsw.SQLError):
                     raise
-            else:
-                return bound
         return adapt_all(parameters) or None
 
     def _freshen(self, *, locks: bool = False, barrier: bool = True) -> bool:
