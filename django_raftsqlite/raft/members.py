@@ -177,8 +177,16 @@ class Members:
         return self._with(m for m in self.all if m.address != address)
 
     def at(self, addresses: Mapping[bytes, str]) -> Members:
-        """Return the same configuration with new addresses, taken from a mapping of member id to address."""
-        moved = self._with(replace(m, address=addresses.get(m.id, m.address)) for m in self.all)
+        """Return the same configuration with new addresses, taken from a mapping of member id to address.
+
+        An old configuration may list a former member at one of the new addresses. That member gets an address that
+        has become free, where it is never recognized, so that the addresses stay unique and the majority the same.
+        """
+        moves = {m.address: addresses[m.id] for m in self.all if m.id and m.id in addresses}
+        taken = {*moves.values()}
+        displaced = sorted((self.by_address.keys() - moves.keys()) & taken)
+        moves |= zip(displaced, sorted(moves.keys() - taken), strict=False)
+        moved = self._with(replace(m, address=moves.get(m.address, m.address)) for m in self.all)
         return replace(moved, index=self.index)
 
     def _with(self, members: Iterator[Member] | Collection[Member]) -> Members:

@@ -117,15 +117,14 @@ def readdress(log: RaftLog, addresses: Mapping[str, str], address: str) -> Membe
         if member is None:
             raise ChangeRefused(f"{old} is not a member; the members are {', '.join(m.address for m in members)}")
         if not member.id:
-            raise ChangeRefused(f"{old} has never been seen: run all members together once, at the old addresses")
+            raise ChangeRefused(f"{old} has never been seen: leave it out, or run all members at the old addresses")
         check_address(new)
-    moved = members.at({members.by_address[old].id: new for old, new in addresses.items()})
-    if len(moved.by_address) < len(moved.all):
+    ids = {addresses.get(member.address, member.address): member.id for member in members}
+    if len(ids) < len(members.all):
         raise ChangeRefused("two members would have the same address")
-    own = moved.get(address)
-    if own is None or own.id != log.member_id:
+    if ids.get(address) != log.member_id:
         raise ChangeRefused(f'OPTIONS["node"] of this member is {address}, which is not its new address')
-    log.readdress({member.id: member.address for member in moved})
+    log.readdress({member_id: new for new, member_id in ids.items() if member_id})
     # A vote names an address, so in the current term a member with two addresses could get two votes.
     log.setCurrentTerm(log.getCurrentTerm() + 1, None)
     log.set_meta(ADDRESS, address.encode())

@@ -348,7 +348,8 @@ class RaftLog(Journal):  # type: ignore[misc]
 
         The override also applies to future entries, since a lagging member still receives entries with old addresses.
         """
-        self.set_meta(_ADDRESSES, msgpack.packb({**self._addresses, **addresses}))
+        earlier = {member: old for member, old in self._addresses.items() if old not in addresses.values()}
+        self.set_meta(_ADDRESSES, msgpack.packb({**earlier, **addresses}))
         known, self._configurations = self._configurations, []
         for members in known:
             self._put_members(members)

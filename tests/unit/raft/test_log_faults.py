@@ -108,6 +108,35 @@ def test_new_addresses_must_identify_each_member(log, moved, reason):
         readdress(log, moved, "a:1")
 
 
+def test_new_addresses_leave_the_members_alone_that_were_never_seen(log):
+    founders = Members.initial_members(["a:1", "b:1"])
+    log.found(founders)
+    members = founders.bind({"a:1": log.member_id, "b:1": b"b" * 16}).add("c:1", learner=False)
+    log.add(CONFIGURATION + members.encode(), 7, 1)
+    members = readdress(log, {"a:1": "x:1", "b:1": "y:1"}, "x:1")
+    log.add(CONFIGURATION + members.add("d:1", learner=False).encode(), 8, 1)
+    log.sync()
+    log.close()
+    with closing(RaftLog(log.path, durable=False)) as reopened:
+        assert [*reopened.members.by_address] == ["c:1", "d:1", "x:1", "y:1"]
+
+
+@pytest.mark.parametrize("was_moved", [False, True])
+def test_a_member_may_get_the_address_of_one_that_was_removed(log, was_moved):
+    members = Members.initial_members(["a:1", "b:1"]).bind({"a:1": log.member_id, "b:1": b"b" * 16})
+    log.add(CONFIGURATION + members.encode(), 7, 1)
+    former = "x:1" if was_moved else "b:1"
+    if was_moved:
+        members = readdress(log, {"b:1": former}, "a:1")
+    log.add(CONFIGURATION + members.remove(former).encode(), 8, 1)
+    readdress(log, {"a:1": former}, former)
+    log.close()
+    with closing(RaftLog(log.path, durable=False)) as reopened:
+        assert reopened.members.voters == {former}
+        before = reopened.members_at(7)
+        assert (len(before.voters), before.by_address[former].id) == (2, reopened.member_id)
+
+
 @pytest.mark.parametrize(("term", "diverged"), [(2, True), (4, False), (0, False)], ids=["older", "newer", "unknown"])
 @pytest.mark.parametrize("leads", [True, False])
 def test_a_longer_committed_log_has_diverged_only_if_its_term_is_known_to_be_older(term, diverged, leads):
