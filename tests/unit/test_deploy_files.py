@@ -63,6 +63,26 @@ def test_the_last_finished_release_comes_back_even_after_several_unfinished_ones
     assert content(project) == before
 
 
+@pytest.mark.parametrize("first", ["link", "directory"])
+@pytest.mark.parametrize("text", ["1", "2"])
+def test_a_link_and_a_directory_replace_each_other_and_the_links_target_stays(
+    project: Path, first: str, text: str
+) -> None:
+    releases = {
+        "link": release(project, theme_a="1") | {project / "pages": File("theme")},
+        "directory": release(project, theme_a="1", pages_a=text),
+    }
+    deploy(project, releases.pop(first))
+    before, ((second, wanted),) = content(project), releases.items()
+    for _ in range(2):  # as after a deploy that was killed
+        assert not any(files(project).is_edited(*change) for change in files(project).changes(wanted).items())
+        install(project, wanted)
+        assert (project / "pages/a").read_text() == ("1" if second == "link" else text)
+        assert (project / "theme/a").read_text() == "1"
+    files(project).restore()
+    assert content(project) == before
+
+
 @pytest.mark.parametrize(
     ("on_machine", "new", "edited"),
     [

@@ -77,7 +77,7 @@ class Files:
         """Return the paths that have to change. None marks a file that only an earlier deploy shipped."""
         gone = [path for path in map(Path, {*self.state["files"], *self.state["written"]}) if path not in wanted]
         changed = {path: file for path, file in wanted.items() if self._differs(path, file)}
-        return {**{path: None for path in sorted(gone) if digest_of(path)}, **changed}
+        return {**{path: None for path in sorted(gone) if self._digest(path)}, **changed}
 
     def is_new(self, path: Path) -> bool:
         """Return whether the unfinished deploy has created the path."""
@@ -85,7 +85,7 @@ class Files:
 
     def is_edited(self, path: Path, file: File | None) -> bool:
         """Return whether the path holds something that no deploy has put there, and that ``file`` lacks."""
-        name, present = str(path), digest_of(path)
+        name, present = str(path), self._digest(path)
         if present in (None, self.state["files"].get(name), file and file.digest()):
             return False
         if present in self.state["written"].get(name, ()):
@@ -104,7 +104,7 @@ class Files:
             (STAGE / "previous").mkdir()
         for path, file in changes.items():
             if str(path) not in undo:
-                copy = STAGE / "previous" / f"{len(undo)}-{path.name}"[:200] if digest_of(path) else None
+                copy = STAGE / "previous" / f"{len(undo)}-{path.name}"[:200] if self._digest(path) else None
                 if copy is not None:
                     self._copy(path, copy)
                 undo[str(path)] = None if copy is None else str(copy)
@@ -130,21 +130,24 @@ class Files:
         undo = self.state["undo"]
         for name in [name for name in undo if undo[name] is None]:
             self._remove(Path(name))
-        copies = {Path(name): Path(copy) for name, copy in undo.items() if copy is not None}
-        for path in [path for path in copies if self._differs_from_copy(path, copies[path])]:
-            with self._replacing(path) as draft:
-                self._copy(copies[path], draft)
+        for path, copy in [(Path(name), Path(copy)) for name, copy in undo.items() if copy is not None]:
+            if digest_of(path) != digest_of(copy) or path.lstat().st_mode != copy.lstat().st_mode:
+                with self._replacing(path) as draft:
+                    self._copy(copy, draft)
         sync(self._project)
         with suppress(OSError):  # on a full disk, the next deploy closes the journal
             self.save(undo={}, written={})
 
-    @staticmethod
-    def _differs_from_copy(path: Path, copy: Path) -> bool:
-        return digest_of(path) != digest_of(copy) or path.lstat().st_mode != copy.lstat().st_mode
+    def _digest(self, path: Path) -> str | None:
+        """Return :func:`digest_of`, or None behind a link that was shipped, since that leads to another file."""
+        files, written = self.state["files"], self.state["written"]
+        is_behind = any((str(each) in files or str(each) in written) and each.is_symlink() for each in path.parents)
+        return None if is_behind else digest_of(path)
 
-    @staticmethod
-    def _differs(path: Path, file: File) -> bool:
-        return digest_of(path) != file.digest() or not (path.is_symlink() or path.stat().st_mode & 0o777 == file.mode)
+    def _differs(self, path: Path, file: File) -> bool:
+        if self._digest(path) != file.digest():
+            return True
+        return not path.is_symlink() and path.stat().st_mode & 0o777 != file.mode
 
     def _put(self, path: Path, file: File) -> None:
         user = pwd.getpwnam(self._user)
@@ -179,7 +182,7 @@ class Files:
         os.lchown(target, source.lstat().st_uid, source.lstat().st_gid)
 
     def _remove(self, path: Path) -> None:
-        if digest_of(path) is not None:
+        if self._digest(path) is not None:
             path.unlink()
         with suppress(OSError):  # the first directory that is not empty stays
             for folder in path.parents:
