@@ -21,12 +21,13 @@ copy() { rsync -e "$ssh" --rsync-path="$sudo rsync" --recursive --links --perms 
 settle() { [ "$(count $serving $idle)" = 1 ] || [ "$(count $serving)" -gt 2 ] || sleep 6; }
 
 # Locks a machine until this script ends, or is silent for a minute. Sets $state, $its_number, $its_id and $its_finished.
+# A machine without a node has no release that counts, since that may be from another cluster.
 lock() {
   mkfifo "$work/$1"
   { while [ -d "$work" ] && kill -0 $$ && echo alive; do sleep 1; done | as_root "$1" "
       install -d -m 0700 $stage && cd $stage && exec 9>deploying || exit
       flock -w 5 9 && flock -w 1800 lock sh -c \"echo $run >owner\" || { echo busy; exit; }
-      echo locked \$(cat /etc/{{name}}/release)
+      echo locked \$({ [ -d /var/lib/{{name}}/db.sqlite3.raft ] || systemctl is-active {{name}} >/dev/null; } && cat /etc/{{name}}/release)
       while [ \"\$(timeout 60 head -n 1)\" ]; do :; done"
   } >"$work/$1" 2>"$work/$1.errors" &
   while read -r state its_number its_id its_finished && ! among "$state" 'locked busy'; do :; done <"$work/$1"
@@ -147,10 +148,14 @@ if [ "$new" = " $all" ]; then
   role=first
 elif [ -n "$new" ]; then
   for host in $all; do
-    if on "$host" {{name}}-manage raft status >/dev/null 2>&1; then member=$host; break; fi
+    if on "$host" {{name}}-manage raft status --format=json >"$work/status.json" 2>/dev/null; then member=$host; break; fi
   done
   [ -n "$member" ] || die "there is no leader to admit$new. Start the other machines, or name none for a new site."
-  for host in $new; do on "$member" {{name}}-manage raft add "\"$(address "$host"):{{port}}\""; done
+  for host in $new; do
+    node="\"$(address "$host"):{{port}}\"" learner=''
+    if tr -d ' \n' <"$work/status.json" | grep -qF "$node,\"role\":\"learner\""; then learner=--learner; fi
+    on "$member" {{name}}-manage raft add "$node" $learner
+  done
 fi
 for host in $stopped; do
   changed="$host $changed"
