@@ -30,6 +30,7 @@ ACCIDENTS = {
     "echo changed >assets/site.js; mkdir shop/static; touch shop/static/new.js": "lacks site.js, new.js",
     "echo '+ *.example' >machines/exclude; touch .env .env.example": r"would ship \.env, which.*--secrets",
     "echo >machines/backups.age.key": "drop a key that earlier backups need.*--secrets",
+    f"venv/bin/python manage.py raft init {FIRST} --no-encrypt": "drop a key that earlier backups need.*--secrets",
     "touch shop/local.py": "git ignores shop/local.py.*--ignored-files",
     "echo KEY=leaked >machines/environment": "drop MAIL, bring back an earlier KEY.*--secrets",
     "sed -i '3i Restrat=no' machines/shop.service": "shop.service, line 3: Unknown",

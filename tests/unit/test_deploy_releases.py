@@ -1,4 +1,4 @@
-"""The first step of a deploy, which changes no service, refuses a release that the running members could not meet."""
+"""A deploy refuses a release that the running members could not meet, and a restart that they could not bear."""
 
 import zipfile
 from collections import defaultdict
@@ -11,6 +11,7 @@ import pytest
 from django_raftsqlite.common.protocols import NEWEST
 from django_raftsqlite.management.deploy_steps.commands import Failure
 from django_raftsqlite.management.deploy_steps.machine import Machine
+from django_raftsqlite.management.deploy_steps.service import Service
 
 
 def versions(release):
@@ -41,3 +42,14 @@ def test_a_running_machine_cannot_skip_0_9_0(old, new, runs, is_refused):
     machine._service.why_no_leader.return_value = None
     with pytest.raises(Failure, match=r"each release up to 0\.9\.0 first") if is_refused else nullcontext():
         Machine.prepare(machine, "1", "an id")
+
+
+@pytest.mark.parametrize(("stuck", "is_refused"), [("a", False), ("b", True), ("ab", True)])
+def test_only_the_other_voters_must_be_healthy_for_a_restart(monkeypatch, stuck, is_refused):
+    members = [
+        {"address": each, "role": "follower", "reachable": True, "heard": 0, "stuck": each in stuck} for each in "abc"
+    ]
+    service = mock.Mock(_clusters=lambda: [{"node": "a", "members": members}])
+    monkeypatch.setattr("django_raftsqlite.management.deploy_steps.service.wait", lambda _, problem: problem())
+    with pytest.raises(Failure, match=r"start or replace b\.") if is_refused else nullcontext():
+        Service.require_majority_without_me(service)

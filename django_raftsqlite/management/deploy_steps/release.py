@@ -133,8 +133,10 @@ class Release:
         }
 
     def drops_backup_key(self) -> bool:
-        """Return whether the staged file of backup keys lacks a key that is installed."""
-        if not (name := self._backup_key) or not (staged := STAGE / "shared" / name).exists():
+        """Return whether the release lacks a backup key that a deploy has installed."""
+        if not (name := self._backup_key):
+            return str(self.environment.with_name("backups.age.key")) in self._state["files"]
+        if not (staged := STAGE / "shared" / name).exists():
             return False
         installed = re.findall(r"AGE-SECRET-KEY-\w+", text_of(self.environment.with_name(name)))
         return not {*installed} <= {*map(str.strip, text_of(staged).splitlines())}

@@ -54,10 +54,10 @@ class Service:
         def problem() -> str | None:
             for cluster in self._clusters():
                 voters = [each for each in cluster["members"] if each["role"] not in ("learner", "newcomer")]
-                away = [each["address"] for each in voters if not _is_healthy(each)]
-                mine = any(each["address"] == cluster["node"] for each in voters)
+                others = [each for each in voters if each["address"] != cluster["node"]]
+                away = [each["address"] for each in others if not _is_healthy(each)]
                 # With one or two voters, every restart pauses the writes, and nobody is there to wait for.
-                if mine and away and len(voters) - len(away) - 1 <= len(voters) // 2:
+                if others != voters and away and len(others) - len(away) <= len(voters) // 2:
                     return (
                         f"this machine needs a restart, but the cluster would have no majority meanwhile. First "
                         f"start or replace {', '.join(away)}. To deploy to one machine, name it after deploy.sh."
