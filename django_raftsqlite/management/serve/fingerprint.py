@@ -19,6 +19,7 @@ from django.db import connections
 from ...backups.places import OpenStorage
 from ...common.unhooked import UnhookedConnection
 from ...sqlite.determinism.functions import FunctionRegistry, Registrar
+from ...sqlite.determinism.stemmer import stemmer_version
 from ...status import aliases
 from ..context import configuration_of
 
@@ -36,6 +37,7 @@ def fingerprint() -> dict[str, str]:
         "the version of django-raftsqlite": [_file_digest(path) for path in sorted(PACKAGE.rglob("*.py"))],
         "the version of Django": django.__version__,
         "the version of APSW": apsw.apsw_version(),
+        "the version of snowballstemmer": stemmer_version(),
         "DATABASES": {alias: _node_settings(connections.settings[alias]) for alias in configs},
         "TIME_ZONE": settings.TIME_ZONE,
         "the archive's storage": [

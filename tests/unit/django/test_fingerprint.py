@@ -14,3 +14,9 @@ def test_a_change_in_the_core_changes_the_fingerprint(monkeypatch: pytest.Monkey
     before, read = fingerprint.fingerprint(), Path.read_bytes
     monkeypatch.setattr(Path, "read_bytes", lambda path: read(path) + b"#" * (path == Path(entry.__file__)))
     assert fingerprint.differences(before, fingerprint.fingerprint()) == ["the version of django-raftsqlite"]
+
+
+def test_a_stemmer_that_was_installed_meanwhile_changes_the_fingerprint(monkeypatch: pytest.MonkeyPatch) -> None:
+    before = fingerprint.fingerprint()
+    monkeypatch.setattr(fingerprint, "stemmer_version", lambda: "another")
+    assert fingerprint.differences(before, fingerprint.fingerprint()) == ["the version of snowballstemmer"]
