@@ -71,6 +71,8 @@ class SiteFolder:
             with self._undo:
                 self._make_folder(self.path)
                 self._write_certificates(plan)
+                trusted = (self.path / "authority.pem").read_text("ascii", "ignore")
+                texts = {**texts, **{f"{file_stem(host)}/authority.pem": trusted for host in plan.hosts}}
                 notes = [note for name, text in texts.items() if (note := self._update(name, text))]
                 notes += self._notes_on_own_files(plan)
                 notes += self._write_backup_key() if plan.encrypts else ()
@@ -133,8 +135,6 @@ class SiteFolder:
                 raise CommandError(
                     f"{folder} has only one of {pair[0].name} and {pair[1].name}: remove that file, too"
                 )
-            if not (folder / authority.name).exists():
-                self._put(folder / authority.name, authority.read_text("ascii"))
 
     def _update(self, name: str, text: str) -> str | None:
         path, digest = self.path / name, _digest(text.encode())

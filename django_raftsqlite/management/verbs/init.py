@@ -90,7 +90,7 @@ def _plan(context: Context, folder: SiteFolder) -> Plan:
         raise CommandError(f"{twice} is named twice: each machine needs an address of its own")
     before = folder.plan
     name = context.options["name"] or (before.name if before else _settings_module().partition(".")[0].lower())
-    if not isinstance(name, str) or not NAME.fullmatch(name):
+    if not isinstance(name, str) or not NAME.fullmatch(name) or (name == "root" and not before):
         raise CommandError(f"{name!r} cannot be the name of a user and a service: write one such as --name shop")
     archive = context.options["archive"] or (before.archive if before else None)
     if archive is not None and archive not in settings.STORAGES:
@@ -189,7 +189,8 @@ def _project(plan: Plan) -> Project:
     ]
     local = [_within_project(path) for path in (*uploads, *names) if path and str(path).isprintable()]
     on_machines = {
-        alias: str(Path("/srv", plan.name, _within_project(path) or path)) for alias, path in folders.items()
+        alias: os.path.normpath(Path("/srv", plan.name, _within_project(path) or path))
+        for alias, path in folders.items()
     }
     return Project(
         settings_module=_settings_module(),
@@ -215,8 +216,8 @@ def _storage_folders() -> Iterator[tuple[str, str]]:
 
 
 def _within_project(name: str | Path) -> Path | None:
-    """Return a path relative to the project, or None if it lies outside."""
-    project = Path(getattr(settings, "BASE_DIR", ".")).absolute()
+    """Return a path relative to the directory of manage.py, which a deploy copies, or None if it lies outside."""
+    project = Path("." if Path("manage.py").exists() else getattr(settings, "BASE_DIR", ".")).absolute()
     path = project / name
     return path.relative_to(project) if path.is_relative_to(project) else None
 

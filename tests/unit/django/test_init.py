@@ -217,10 +217,11 @@ def test_a_deploy_copies_no_other_key_no_database_and_no_upload(tmp_path: Path) 
         "static/a.css",
         "shop/fixtures/site.json",
         "shop/media/a.js",
+        "shop/templates/travel-journal/a.html",
         "ca.pem",
     ]
     secret = [".git/HEAD", ".env", "db.sqlite3", "db.sqlite3.raft/log", "media/a.png", "env/pyvenv.cfg", "old/a.key"]
-    for name in (*shipped, *secret):
+    for name in (*shipped, *secret, "db.sqlite3-journal"):
         (project / name).parent.mkdir(parents=True, exist_ok=True)
         (project / name).write_text("[]")
     (project / "private.pem").write_text("-----BEGIN PRIVATE KEY-----")
@@ -285,3 +286,28 @@ def test_a_site_with_plain_backups_gets_a_key_only_on_request(folder: Path) -> N
     assert not node_of(folder / "10.0.0.1").backup_key
     init("10.0.0.1", "--encrypt")
     assert node_of(folder / "10.0.0.1").backup_key
+
+
+@pytest.mark.parametrize(("media", "there"), [("media", "/srv/shop/shop/media"), ("../../media", "/srv/media")])
+def test_the_project_is_the_directory_of_manage_py_whatever_base_dir_is(folder: Path, media: str, there: str) -> None:
+    Path("manage.py").touch()
+    inner = Path("shop").absolute()
+    with override_settings(BASE_DIR=inner, MEDIA_ROOT=inner / media):
+        init("10.0.0.1")
+    assert f'"-{there}"' in (folder / "shop.service").read_text()
+    assert ("\n/shop/media\n" in (folder / "exclude").read_text()) == (media == "media")
+
+
+def test_the_machines_trust_the_authorities_that_the_folder_has_now(folder: Path) -> None:
+    init("10.0.0.1")
+    call_command("raft", "cert", "init", "--dir", "new", stdout=io.StringIO())
+    old, new = (folder / "authority.pem").read_text(), Path("new/authority.pem").read_text()
+    for trusted in (new + old, new):
+        (folder / "authority.pem").write_text(trusted)
+        init("10.0.0.1")
+        assert (folder / "10.0.0.1/authority.pem").read_text() == trusted
+
+
+def test_a_new_site_does_not_run_as_root() -> None:
+    with pytest.raises(CommandError, match="--name shop"):
+        init("10.0.0.1", "--name", "root")
