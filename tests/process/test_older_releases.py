@@ -371,7 +371,7 @@ def test_a_backup_takes_a_site_back_to_a_release_with_an_older_format(tmp_path: 
     site.mkdir()
     run_site(PREVIOUS, site, [], ["CREATE TABLE t (n)", "INSERT INTO t VALUES (1)"])
     run_site(PRESENT, site, [], ["INSERT INTO t VALUES (2)"])
-    run_site(PRESENT, site, [["raft", "backup", backup]], [])
+    run_site(PRESENT, site, [["raft", "backup"], ["raft", "backup", backup]], [])
     (site / "aside").mkdir()
     for path in [*site.glob("db.sqlite3*"), site / "storage"]:
         path.rename(site / "aside" / path.name)
