@@ -23,7 +23,7 @@ from .keeping import NoBackup, fetch
 from .manifest import Manifest
 from .places import Place, PlaceError
 from .progress import SILENT, Progress
-from .taking import scratch_folder
+from .taking import scratch_folder, wait_for_archive
 
 T = TypeVar("T")
 
@@ -56,6 +56,7 @@ class Ready:
         seen = 0
         try:
             _check_space(node.status(), self.size)
+            wait_for_archive(self.config)  # which must show that the former database's states have ended
             with self.progress.step("sending the database to the cluster", self.size) as advance:
 
                 def sent(size: int) -> None:

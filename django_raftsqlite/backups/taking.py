@@ -121,8 +121,11 @@ class _BackupRun:
             problem = self._claim(identity)
             if problem is not None:
                 self._catch_up()
-            elif self.config.archive is not None:
-                self._wait_for_archive()
+            elif not wait_for_archive(self.config):
+                self.progress.say(
+                    "the archive has not started, so `raft restore --to` cannot start from this backup: restart all "
+                    'nodes with OPTIONS["archive"], and take another one'
+                )
             if not key:
                 self._require_plain()
             elif TURNED_OFF in self.place.names():
@@ -215,26 +218,12 @@ class _BackupRun:
         return None
 
     def _catch_up(self) -> None:
-        node = open_node(self.config)
         try:
-            node.read_barrier(timeout=self.config.timeout)
+            open_node(self.config).read_barrier(timeout=self.config.timeout)
         except Unavailable as error:
             if error.reason == "suspect":
                 raise
             self.progress.say(f"this node may lack the newest writes: {error}")
-
-    def _wait_for_archive(self) -> None:
-        """Wait until the leader has started the archive, because an archive cannot continue an earlier backup."""
-        node, deadline = open_node(self.config), monotonic() + self.config.timeout
-        while not ((archive := (status := node.status())["archive"]) and archive["name"]):
-            if (left := deadline - monotonic()) <= 0:
-                self.progress.say(
-                    "the archive has not started, so `raft restore --to` cannot start from this backup: restart all "
-                    'nodes with OPTIONS["archive"], and take another one'
-                )
-                return
-            with suppress(Unavailable):
-                node.wait_for_entry(status["applied_index"], timeout=left)
 
     def _copy(self, copy: Path, identity: str) -> Manifest:
         config = self.config
@@ -331,6 +320,17 @@ class _BackupRun:
                 with suppress(PlaceError):
                     place.delete(name)
             raise
+
+
+def wait_for_archive(config: NodeConfig) -> bool:
+    """Wait until the leader has started the archive, if any, which lacks all that came before. Return if it has."""
+    node, deadline = open_node(config), monotonic() + config.timeout
+    while config.archive and not ((archive := (status := node.status())["archive"]) and archive["name"]):
+        if (left := deadline - monotonic()) <= 0:
+            return False
+        with suppress(Unavailable):
+            node.wait_for_entry(status["applied_index"], timeout=left)
+    return True
 
 
 def stop_encrypting(config: NodeConfig, place: Place) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 from argparse import ArgumentParser, ArgumentTypeError
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 from typing import cast
 
@@ -57,9 +57,8 @@ def for_each(clusters: Sequence[Context], work: Callable[[Context], object]) -> 
         raise CommandError("\n".join(problems))
 
 
-def tell_left_out(context: Context, verb: str, done: Iterable[str]) -> None:
+def tell_left_out(context: Context, verb: str, done: Collection[str]) -> None:
     """Name the clusters with data that are not among ``done``. Standard output stays as scripts know it."""
-    done = set(done)
     for alias in with_data() if context.options.get("verbosity", 1) else ():
         if alias not in done:
             how = (
