@@ -23,8 +23,8 @@ from collections.abc import Callable, Iterator
 from concurrent import futures
 from functools import partial, wraps
 from operator import attrgetter
-from traceback import walk_tb
-from types import FrameType
+from traceback import walk_stack, walk_tb
+from types import CodeType, FrameType
 from typing import Any, TypeVar, cast
 
 _Method = TypeVar("_Method", bound=Callable[..., Any])
@@ -32,6 +32,7 @@ _T = TypeVar("_T")
 
 _OURS = "django_raftsqlite."
 _CORE = tuple(f"{_OURS}{layer}." for layer in ("dbapi", "node", "raft", "sqlite", "common"))
+_waiting: set[CodeType] = set()
 _cleanups: dict[int, list[Callable[[], object]]] = {}
 """The cleanups of the running methods, by ``threading.get_ident()``, which under gevent names the greenlet.
 
@@ -135,6 +136,17 @@ def on_interruption(cleanup: Callable[[], object]) -> None:
 def is_amid_statement() -> bool:
     """Return whether this thread is running an :func:`interruptible` method."""
     return threading.get_ident() in _cleanups
+
+
+def waits(function: _Method) -> _Method:
+    """Mark a function in which a statement waits for its node, and holds no mutex."""
+    _waiting.add(function.__code__)
+    return function
+
+
+def is_waiting() -> bool:
+    """Return whether a signal handler has interrupted one of the functions that :func:`waits` marks."""
+    return any(frame.f_code in _waiting for frame, _ in walk_stack(None))
 
 
 def interruptible(method: _Method) -> _Method:

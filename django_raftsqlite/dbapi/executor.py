@@ -12,7 +12,7 @@ from typing import Any, TypeVar, cast
 import apsw
 
 from ..common.clock import monotonic
-from ..common.interruptions import interruptible, on_interruption, raise_if_interruption
+from ..common.interruptions import interruptible, is_waiting, on_interruption, raise_if_interruption
 from ..common.priority import ReadThrottle
 from ..common.protocols import COUNTS_SINCE, LOCK_MANAGER_SINCE
 from ..exceptions import (
@@ -142,17 +142,17 @@ class Executor:
         self._readers.recover()
 
     def _alone(self, action: Callable[..., _T], *arguments: Any) -> _T:
-        """Call ``action``, unless it has interrupted another that may have left the transaction half changed."""
-        if self._is_busy and self.transaction is not None:
+        """Call ``action``, unless it has interrupted another that may hold a mutex or have a transaction."""
+        if (was_busy := self._is_busy) and (self.transaction is not None or not is_waiting()):
             raise ProgrammingError(
-                "This connection is in the middle of a transaction's statement. A signal handler or finalizer must"
-                " not use it: let the handler set a flag, or raise an exception."
+                "This connection is in the middle of a statement. A signal handler or finalizer must not use it:"
+                " let the handler set a flag, or raise an exception."
             )
         try:
             self._is_busy = True
             return action(*arguments)
         finally:
-            self._is_busy = False
+            self._is_busy = was_busy and self.transaction is None  # or else the handler has begun that
 
     @interruptible
     def commit(self) -> None:

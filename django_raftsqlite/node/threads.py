@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Generic, TypeVar
 
-from ..common.interruptions import Condition, Future, raise_if_interruption
+from ..common.interruptions import Condition, Future, raise_if_interruption, waits
 from ..common.shortages import outlives_shortages, start_thread
 
 if TYPE_CHECKING:
@@ -66,6 +66,7 @@ class Latch(Generic[T]):
         self._wake.release()
         return True
 
+    @waits
     def wait(self, left: float | Callable[[], float]) -> T | None:
         """Wait for the value and return it, or return None after a timeout.
 

@@ -20,7 +20,7 @@ from typing import Any
 
 from ... import exceptions
 from ...common.clock import monotonic
-from ...common.interruptions import InternalTimeoutError, raise_if_interruption
+from ...common.interruptions import InternalTimeoutError, raise_if_interruption, waits
 from ...sqlite.entry import (
     AccessSet,
     Found,
@@ -248,6 +248,7 @@ def _complete(sock: socket.socket, data: bytes, deadline: float | None, limit: i
         raise Closed(f"a message cannot be read ({type(error).__name__})") from error
 
 
+@waits
 def readable(sock: socket.socket, timeout: float | None) -> bool:
     """Return whether data arrives or the connection ends within ``timeout`` seconds (None: no limit)."""
     return bool(_ready([sock], timeout))

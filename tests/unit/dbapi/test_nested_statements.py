@@ -9,6 +9,7 @@ import pytest
 from django_raftsqlite.dbapi.read_committed.transaction import ReadCommittedTransaction
 from django_raftsqlite.dbapi.serializable import SerializableTransaction
 from django_raftsqlite.exceptions import ProgrammingError
+from django_raftsqlite.node.threads import Latch
 
 from .shop import FIRST, SECOND
 
@@ -58,11 +59,31 @@ def test_a_handler_cannot_join_the_transaction_in_which_a_single_write_is_tried(
     assert site.rows("SELECT body FROM page") == [("a",)]
 
 
-def test_a_handler_may_write_during_a_direct_write(site, monkeypatch):
+def test_a_handler_may_write_while_a_direct_write_waits(site, monkeypatch):
     db = site.connect()
-    interrupt(monkeypatch, type(site.node), "submit", lambda: db.executescript(f"BEGIN; {SECOND}; COMMIT"))
+    latch = Latch()
+
+    def handler():
+        db.executescript(f"BEGIN; {SECOND}; COMMIT")
+        latch.set(True)
+        return 0
+
+    interrupt(monkeypatch, type(site.node), "submit", lambda: latch.wait(handler))
     db.execute(FIRST)
     assert site.rows("SELECT n FROM item ORDER BY id") == [(1,), (1,), (0,)]
+
+
+def test_a_handler_cannot_write_while_a_direct_write_may_hold_a_mutex(site, monkeypatch):
+    db = site.connect()
+
+    def handler():
+        for _ in range(2):
+            with pytest.raises(ProgrammingError, match="signal handler"):
+                db.execute(SECOND)
+
+    interrupt(monkeypatch, type(site.node), "submit", handler)
+    db.execute(FIRST)
+    assert site.rows("SELECT n FROM item ORDER BY id") == [(1,), (0,), (0,)]
 
 
 @KINDS
