@@ -6,7 +6,6 @@ has a row for each button. The page's script only replaces what differs, so that
 
 from __future__ import annotations
 
-from types import SimpleNamespace
 from typing import Any
 
 import django
@@ -122,10 +121,9 @@ class RaftAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
             self.message_user(request, warning, messages.WARNING, fail_silently=True)
 
     def _note(self, request: HttpRequest, alias: str, text: str) -> None:
-        kind = ContentType.objects.get_for_model(Raft)
         LogEntry.objects.create(
             user_id=request.user.pk,
-            content_type=kind,
+            content_type=ContentType.objects.get_for_model(Raft),
             object_id=alias,
             object_repr=f"Raft cluster {alias}"[:200],
             action_flag=CHANGE,
@@ -150,30 +148,24 @@ class RaftAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
 
     def _shown(self, request: HttpRequest, alias: str) -> dict[str, Any]:
         shown, status, verdict = _look(alias)
-        may_act = self.has_change_permission(request)
-        buttons = [
-            SimpleNamespace(action=action, missing=action.missing(alias))
-            for action in ACTIONS
-            if may_act and not action.about
-        ]
-        of_members = {} if status is None else _member_actions(status, may_act=may_act)
+        allowed = ACTIONS if self.has_change_permission(request) else ()
+        of_members = {} if status is None else _member_actions(status, allowed)
         return {
             "picture": shown,
             "tabs": _tabs(verdict),
-            "buttons": buttons,
+            "buttons": [{"action": each, "missing": each.missing(alias)} for each in allowed if not each.about],
             "rows": [(row, of_members[row.address]) for row in shown.members],
             "acts_on_members": any(of_members.values()),
-            "of_transactions": [action for action in ACTIONS if may_act and action.about == "transaction"],
+            "of_transactions": [action for action in allowed if action.about == "transaction"],
             "urls": f"{self.admin_site.name}:{APP}_{MODEL}",
             "alias": alias,
         }
 
 
-def _member_actions(status: NodeStatus, *, may_act: bool) -> dict[str, list[Action]]:
+def _member_actions(status: NodeStatus, allowed: tuple[Action, ...]) -> dict[str, list[Action]]:
     """Return the actions that are offered for each member, by its address."""
-    actions = [action for action in ACTIONS if may_act and action.about == "member"]
     return {
-        member["address"]: [action for action in actions if action.offered(status, member)]
+        member["address"]: [each for each in allowed if each.about == "member" and each.offered(status, member)]
         for member in status["members"]
     }
 

@@ -140,7 +140,7 @@ def _facts(status: NodeStatus, recent: Sequence[RecentPoint], now: float) -> Ite
         age = seconds(max(now - last["time"], 0.0))
         yield "Last backup", f"{age} ago", f"log index {last['index']}, {last['place']}"
     yield ("Archive", *_archive(status["archive"]))
-    yield from _verified(status["members"])
+    yield _verified(status["members"])
 
 
 def _last_snapshot(log: LogStatus) -> tuple[str, str, str]:
@@ -167,12 +167,11 @@ def _archive(archive: ArchiveStatus | None) -> tuple[str, str]:
     return f"{archive['behind']} behind", f"log entries; {end}"
 
 
-def _verified(members: Sequence[MemberStatus]) -> Iterator[tuple[str, str, str]]:
+def _verified(members: Sequence[MemberStatus]) -> tuple[str, str, str]:
     """Return the newest verification that the members report."""
     told = [member["verified"] for member in members if member["verified"]]
     if not told:
-        yield "Verified", "not recently", "see Actions below"
-        return
+        return "Verified", "not recently", "see Actions below"
     index = max(each["index"] for each in told)
     digests = [each["digest"] for each in told if each["index"] == index]
     done = [digest for digest in digests if digest is not None]
@@ -182,7 +181,7 @@ def _verified(members: Sequence[MemberStatus]) -> Iterator[tuple[str, str, str]]
         found = "all equal"
     else:
         found = f"{len(done)} of {len(members)} done"
-    yield "Verified", found, f"at log index {index}"
+    return "Verified", found, f"at log index {index}"
 
 
 def _row(member: MemberStatus, status: NodeStatus) -> Row:
