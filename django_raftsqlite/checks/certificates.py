@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from django.core import checks
 
-from ..common.addresses import parse_address
+from ..common.addresses import split_address
 from ..node.api import NodeConfig
 
 if TYPE_CHECKING:
@@ -75,13 +75,11 @@ def _names(certificate: x509.Certificate) -> frozenset[str]:
 
 
 def _name(where: str, path: Path, names: frozenset[str], address: str) -> Messages:
-    parsed = parse_address(address)
-    if not isinstance(parsed, tuple):
-        return
+    host, _ = split_address(address)
     try:
-        host = str(ipaddress.ip_address(parsed[0]))
+        host = str(ipaddress.ip_address(host))
     except ValueError:
-        host = parsed[0].lower()
+        host = host.lower()
     if host not in names:
         yield checks.Error(
             f"{where}: {path} names {', '.join(sorted(names)) or 'nothing'}, but this node is {address}: the others "

@@ -224,15 +224,12 @@ def file_system_of(folder: Path) -> str | None:
         mounts = MOUNTS.read_text(errors="surrogateescape").splitlines()
     except OSError:
         return None
-    path = os.path.realpath(folder)
-    longest, found = 0, None
-    for line in mounts:
+    kinds = {}
+    for line in mounts:  # a later mount hides an earlier one at the same place
         _, target, kind, *_ = line.split(" ")
-        point = _OCTAL.sub(lambda code: chr(int(code[1], 8)), target)
-        inside = path == point or path.startswith(point.rstrip("/") + "/")
-        if inside and len(point) >= longest:  # a later mount hides an earlier one at the same place
-            longest, found = len(point), kind
-    return found
+        kinds[Path(_OCTAL.sub(lambda code: chr(int(code[1], 8)), target))] = kind
+    path = Path(os.path.realpath(folder))
+    return next((kinds[each] for each in (path, *path.parents) if each in kinds), None)
 
 
 def _atomic_requests(alias: str, settings_dict: Mapping[str, Any], configuration: Configuration) -> Messages:
