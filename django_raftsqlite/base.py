@@ -208,8 +208,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
             self.behind = str(error)
 
     def create_cursor(self, name: str | None = None) -> CursorWrapper:  # noqa: ARG002 - Django's signature
-        cursor: CursorWrapper = self.connection.cursor(factory=CursorWrapper)
-        return cursor
+        return self.connection.cursor(factory=CursorWrapper)
 
     def chunked_cursor(self) -> utils.CursorWrapper:
         cursor = self.cursor()

@@ -65,8 +65,7 @@ class DatabaseCreation(SQLiteDatabaseCreation):
         # Django's own tests make a test database while there is one.
         settings_dict = self.connection.settings_dict
         self._outer.append((settings_dict.get(TEST), settings_dict["TEST"]["NAME"]))
-        name: str = super().create_test_db(*args, **kwargs)
-        return name
+        return super().create_test_db(*args, **kwargs)
 
     def _get_test_db_name(self) -> str:
         if self._name is None:

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 from django.db import DEFAULT_DB_ALIAS, transaction
 
+from .common.decorators import F
 from .gateway.connections import has_node
 
 __all__ = ["concurrent"]
-
-_F = TypeVar("_F", bound=Callable[..., Any])
 
 
 class _Concurrent(transaction.Atomic):
@@ -28,7 +26,7 @@ class _Concurrent(transaction.Atomic):
 
 
 @overload
-def concurrent(using: _F) -> _F: ...
+def concurrent(using: F) -> F: ...
 @overload
 def concurrent(using: str | None = None, savepoint: bool = True, durable: bool = False) -> transaction.Atomic: ...
 def concurrent(using: Any = None, savepoint: bool = True, durable: bool = False) -> Any:
