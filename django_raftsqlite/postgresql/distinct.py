@@ -13,7 +13,7 @@ from django.db.models.sql.where import ExtraWhere, WhereNode
 from ..sqlite.text import has_keyword
 from .collation.expressions import sort_key
 from .expressions.by_value import sortable
-from .expressions.sql import fill, is_condition, joined, ordinary
+from .expressions.sql import fill, is_condition, joined, ordinary, replaced
 from .grouping import has_real_key, key_columns, rows_and_condition, sorted_by
 from .index_terms import is_column, lead_an_index
 from .shortcuts import Shortcut
@@ -41,9 +41,7 @@ def _ordering(compiler: Any, order_by: list[Any]) -> list[tuple[Sql, str]]:
     found: list[tuple[Sql, str]] = []
     for term, _ in order_by:
         for each in key_columns(sorted_by(term)):
-            copy = term.copy()
-            copy.expression = each
-            sql, params = compiler.compile(copy)
+            sql, params = compiler.compile(replaced(term, expression=each))
             value = compiler.ordering_parts.search(sql)[1]
             direction = sql[len(value) :]
             if is_condition(each) and type(each) is not Col:

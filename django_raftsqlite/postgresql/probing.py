@@ -123,20 +123,15 @@ class Probe:
     def __init__(self, compiler: Any, reader: SQLiteConnection, conditions: list[Any]) -> None:
         self._compiler, self._reader, self._conditions = compiler, reader, conditions
 
-    @property
-    def uses_indexes(self) -> bool:
-        """Whether ordinary indexes serve the conditions."""
-        return self._select is not None
-
     def finds_at_most(self, rows: int) -> bool:
         """Return whether ordinary indexes quickly reduce the tables to so few rows."""
-        if self._select is None:
+        if self.indexed_select is None:
             return False
-        beyond = Trial(self._reader, fill(f"{{0}} LIMIT 1 OFFSET {rows}", self._select))
+        beyond = Trial(self._reader, fill(f"{{0}} LIMIT 1 OFFSET {rows}", self.indexed_select))
         return beyond.count(_STEPS_PER_ROW * (rows + FEW_ROWS)) == 0
 
     @cached_property
-    def _select(self) -> Sql | None:
+    def indexed_select(self) -> Sql | None:
         """The SELECT, if ordinary indexes serve it. It is invalid if it refers to an outer query."""
         with suppress(EmptyResultSet, FullResultSet):
             condition = self._compiler.compile(WhereNode(self._conditions))

@@ -81,7 +81,7 @@ def _term(query: Any, compiler: Any, others: list[Any]) -> ExtraWhere | None:
     others = [with_index_terms(each, compiler) for each in others]
     with suppress(Error), Gateway.behind(compiler.connection).reading() as reader:  # the query reports an outage
         is_narrow = Probe(compiler, reader, others).finds_at_most(FEW_ROWS)
-        if not is_narrow and Probe(inner, reader, [condition]).uses_indexes:
+        if not is_narrow and Probe(inner, reader, [condition]).indexed_select:
             tables, params = inner.get_from_clause()
             rows = fill("{0} WHERE {1}", (" ".join(tables), params), inner.compile(condition))
             sql, values = fill(

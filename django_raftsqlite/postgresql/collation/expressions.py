@@ -19,7 +19,7 @@ from django.db.models.sql.compiler import PositionRef
 from ..expressions import types
 from ..expressions.calls import outer_call, text_of
 from ..expressions.rewriting import indexed
-from ..expressions.sql import COMPARISONS, INEQUALITIES, argument, by_django, call, fill, ordinary, over
+from ..expressions.sql import COMPARISONS, INEQUALITIES, argument, by_django, call, fill, ordinary, over, replaced
 from ..expressions.types import unwrapped
 from ..functions.collation import CASELESS, EN_US
 from ..index_terms import is_indexed
@@ -90,9 +90,7 @@ def by_keys(lookup: Any, compiler: Any) -> Sql:
 
 
 def _collating(lookup: Any, compiler: Any, collation: str) -> Sql:
-    copy = lookup.copy()
-    copy.lhs = _comparable(lookup.lhs, collation)
-    found: Sql = compiler.compile(copy)
+    found: Sql = compiler.compile(replaced(lookup, lhs=_comparable(lookup.lhs, collation)))
     return found
 
 

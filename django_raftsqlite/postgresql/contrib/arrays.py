@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from typing import Any
 
 from django.contrib.postgres.expressions import ArraySubquery
@@ -17,6 +16,7 @@ from ..expressions.containers import array_operand, element, is_constructor
 from ..expressions.json import parameter
 from ..expressions.sql import Rewritten, call, fill, joined
 from ..functions import arrays
+from ..functions.text import glob_of_text
 from ..translations import Sql, translates
 
 array: Any = array_module  # the type stubs lack most of its classes
@@ -42,7 +42,7 @@ def _occurs(column: Sql, value: Any, field: Any) -> Sql | None:
     text = str(stored_array([value], field, limits=False))[1:-1]
     if value is None or text[:2] in {'",', '"]'} or len(text) > 1000:
         return None
-    pattern = "*[[,]" + re.sub(r"[*?[]", r"[\g<0>]", text) + "[],]*"
+    pattern = f"*[[,]{glob_of_text(text)}[],]*"
     return fill("(instr({0}, {1}) AND {0} GLOB {2})", column, parameter(text), parameter(pattern))
 
 

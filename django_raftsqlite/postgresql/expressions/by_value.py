@@ -29,7 +29,7 @@ from ..functions.collation import CONTAINER_ORDERS, EN_US
 from ..translations import Sql, translates
 from .containers import array_operand, is_constructor
 from .json import constant, document, is_cheap, located, parameter
-from .sql import NO_COLLATION, OPERATORS, PartitionKey, Rewritten, argument, call, fill, ordinary, refusal
+from .sql import NO_COLLATION, OPERATORS, PartitionKey, Rewritten, argument, call, fill, ordinary, refusal, replaced
 from .types import TEXT, rule_for, type_of_field
 
 _MOST_SPELLINGS = 64
@@ -73,13 +73,6 @@ def collated(expression: Any, field: Any) -> Any:
         return fill(f"{{0}} COLLATE {prefix(field, compiler)}", ordinary(node, compiler))
 
     return Collated(expression, write, TextField())
-
-
-def with_sources(node: Any, sources: list[Any]) -> Any:
-    """Return a copy of a function with other arguments."""
-    node = node.copy()
-    node.source_expressions = sources
-    return node
 
 
 def _text_of(value: Any, node: Any, compiler: Any) -> str | None:
@@ -222,7 +215,7 @@ def _partition_key(node: Any, compiler: Any) -> Sql:
 def _count(node: Any, compiler: Any) -> Sql | None:
     if not node.distinct or not is_json(field_of(node.source_expressions[0])):
         return None
-    return ordinary(with_sources(node, [by_value(node.source_expressions[0])]), compiler)
+    return ordinary(replaced(node, source_expressions=[by_value(node.source_expressions[0])]), compiler)
 
 
 @translates(Greatest, Least, NullIf)
@@ -230,9 +223,8 @@ def _choice(node: Any, compiler: Any) -> Sql | None:
     field = next(filter(is_container, map(field_of, node.source_expressions)), None)
     if field is None:
         return None
-    node = with_sources(node, [collated(each, field) for each in node.source_expressions])
-    node.output_field = TextField()
-    return fill(NO_COLLATION, compiler.compile(node))
+    sources = [collated(each, field) for each in node.source_expressions]
+    return fill(NO_COLLATION, compiler.compile(replaced(node, source_expressions=sources, output_field=TextField())))
 
 
 class GroupingByValue:

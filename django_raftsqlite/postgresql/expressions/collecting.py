@@ -17,7 +17,7 @@ from ..translations import Sql, translates
 from .by_value import collated
 from .containers import element
 from .json import to_json
-from .sql import NO_COLLATION, Rewritten, argument, fill, refusal
+from .sql import NO_COLLATION, Rewritten, argument, fill, refusal, replaced
 
 _FUNCTIONS: Final = {"ARRAY_AGG", "JSONB_AGG", "STRING_AGG", "BOOL_AND", "BOOL_OR", "BIT_AND", "BIT_OR", "BIT_XOR"}
 _NOTHING: Final[Sql] = ("", [])
@@ -71,7 +71,12 @@ def _filter(node: Any, compiler: Any) -> Sql:
         return " FILTER (WHERE 0)", []
 
 
-def _compile(node: Any, name: str, compiler: Any, window: Any = None) -> Sql:
+@translates(Aggregate, Max, Min, Window)
+def _aggregate(whole: Any, compiler: Any) -> Sql | None:
+    is_window = isinstance(whole, Window)
+    node, window = (whole.source_expression, whole) if is_window else (whole, None)
+    if (name := _name(node)) is None:
+        return None
     function, arguments, conversion, extra = _parts(node, name, compiler)
     order, source = getattr(node, "order_by", None), node.source_expressions[0]
     if window is not None and (node.distinct or order is not None):
@@ -91,19 +96,7 @@ def _compile(node: Any, name: str, compiler: Any, window: Any = None) -> Sql:
         _filter(node, compiler),
     )
     if window is not None:
-        window = window.copy()
-        window.source_expression, window.output_field = Rewritten(node, lambda *_: call, TextField()), TextField()
+        written = Rewritten(node, lambda *_: call, TextField())
+        window = replaced(window, source_expression=written, output_field=TextField())
         return fill(conversion, compiler.compile(window), extra)
     return fill(conversion, call, extra)
-
-
-@translates(Aggregate, Max, Min)
-def _aggregate(node: Any, compiler: Any) -> Sql | None:
-    name = _name(node)
-    return None if name is None else _compile(node, name, compiler)
-
-
-@translates(Window)
-def _window(node: Any, compiler: Any) -> Sql | None:
-    name = _name(node.source_expression)
-    return None if name is None else _compile(node.source_expression, name, compiler, node)

@@ -14,7 +14,7 @@ from ..collation.expressions import sort_key
 from ..translations import Sql, translates
 from . import calls, everyday, types
 from .casts import as_address, coerced, refuse_time_beside_duration, without_midnight
-from .sql import COMPARISONS, INEQUALITIES, Rewritten, by_django, fill, refusal
+from .sql import COMPARISONS, INEQUALITIES, Rewritten, by_django, fill, refusal, replaced
 from .types import MOMENTS, Type, type_of
 
 
@@ -50,9 +50,7 @@ def _comparison(node: Any, compiler: Any) -> Sql | None:
     if lhs.kind in {"json", "other"} or node.bilateral_transforms:
         return None
     if ordered and (lhs if direct or lhs != types.UNKNOWN else type_of(node.rhs)).kind == "inet":
-        copy = node.copy()
-        copy.lhs = Rewritten(node.lhs, as_address)
-        return by_django(copy, compiler)
+        return by_django(replaced(node, lhs=Rewritten(node.lhs, as_address)), compiler)
     if direct:
         if (lhs.kind, types.type_of_field(field).kind) == ("float", "numeric"):
             return _with_float_constants(node, compiler)
@@ -81,13 +79,12 @@ def _comparison(node: Any, compiler: Any) -> Sql | None:
 
 def _with_float_constants(node: Any, compiler: Any) -> Sql | None:
     """Compare a float that is declared a decimal. As on PostgreSQL, each constant becomes the nearest float."""
-    copy, many = node.copy(), isinstance(node, lookups.In | lookups.Range)
+    many = isinstance(node, lookups.In | lookups.Range)
     constants = node.rhs if many else [node.rhs]
     values = [models.Value(each, models.FloatField()) for each in constants if each is not None]
     if not values or (isinstance(node, lookups.Range) and len(values) < 2):
         return None
-    copy.rhs = ExpressionList(*values) if many else values[0]
-    return by_django(copy, compiler)
+    return by_django(replaced(node, rhs=ExpressionList(*values) if many else values[0]), compiler)
 
 
 def _in_subquery(copy: Any, compiler: Any, lhs: Type) -> Sql | None:
@@ -142,11 +139,8 @@ def _may_be_null(node: Any, query: Any) -> bool:
 
 @translates(OrderByList)
 def _order_in_window(node: Any, compiler: Any) -> Sql:
-    copy = node.copy()
-    copy.source_expressions = [
-        each if isinstance(each, models.OrderBy) else each.asc() for each in node.source_expressions
-    ]
-    return by_django(copy, compiler)
+    terms = [each if isinstance(each, models.OrderBy) else each.asc() for each in node.source_expressions]
+    return by_django(replaced(node, source_expressions=terms), compiler)
 
 
 @translates(models.OrderBy)

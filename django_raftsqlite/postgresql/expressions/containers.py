@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from copy import copy
 from typing import Any
 
 from django.db.models import Func, TextField, Value, lookups
@@ -13,7 +12,7 @@ from django.db.models.functions import Cast, ConcatPair
 from ..containers import element_field, element_type, field_of, is_array, is_container, is_json, stored_array
 from ..translations import Sql, translates
 from .json import SPACED, document, parameter
-from .sql import Rewritten, argument, call, fill, ordinary, refusal
+from .sql import Rewritten, argument, call, fill, ordinary, refusal, replaced
 from .types import NUMBERS, type_of, type_of_field
 
 
@@ -138,6 +137,4 @@ def _text_lookup(node: Any, compiler: Any) -> Sql | None:
         return fill("{0} = 'null'", ordinary(keys.KeyTransform(node.lhs.key_name, node.lhs.lhs), compiler))
     if not is_array(field_of(node.lhs)):
         return None
-    node = copy(node)
-    node.lhs = as_scalar(node.lhs, TextField())
-    return ordinary(node, compiler)
+    return ordinary(replaced(node, lhs=as_scalar(node.lhs, TextField())), compiler)

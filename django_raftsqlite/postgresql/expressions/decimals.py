@@ -88,7 +88,7 @@ def _number(node: Any, compiler: Any) -> Sql | None:
         return None
     slow = call("pg1_number", exact(node, compiler))
     if (term := _term(node, compiler)) is not None:
-        return _unless_large([term], _rounded(term), slow)
+        return _unless_large([term], fill(f"({{0}} / 1e{term.places})", _scaled(term)), slow)
     if isinstance(node, CombinedExpression) and node.connector == "/":
         return _quotient(_term(node.lhs, compiler), _term(node.rhs, compiler), slow)
     return slow
@@ -198,10 +198,6 @@ def _round_term(term: _Term | None, places: Any) -> _Term | None:
 def _scaled(term: _Term) -> Sql:
     """Return a term in units of its last place, as a whole float."""
     return fill(f"round({{0}} * 1e{term.places})", term.value)
-
-
-def _rounded(term: _Term) -> Sql:
-    return fill(f"({{0}} / 1e{term.places})", _scaled(term))
 
 
 def _is_large(term: _Term) -> Sql | None:

@@ -11,7 +11,7 @@ from ..functions.words import shortest
 from ..translations import Sql, translates
 from . import types
 from .memo import memoized
-from .sql import Rewritten, call, ordinary
+from .sql import Rewritten, call, ordinary, replaced
 
 _FUNCTIONS: Final = frozenset({"ts_rank", "ts_rank_cd", "similarity", "word_similarity", "strict_word_similarity"})
 _DISTANCES: Final = frozenset({" <-> ", " <<-> ", " <<<-> "})
@@ -47,6 +47,5 @@ def from_real(value: Any, _expression: Any, _connection: Any) -> Any:
 def _operator(node: Any, compiler: Any) -> Sql | None:
     if not is_real(node):
         return None
-    copy = node.copy()
-    copy.lhs, copy.rhs = (Rewritten(each, ordinary, models.FloatField()) for each in (node.lhs, node.rhs))
-    return call("pg1_real", ordinary(copy, compiler))
+    lhs, rhs = (Rewritten(each, ordinary, models.FloatField()) for each in (node.lhs, node.rhs))
+    return call("pg1_real", ordinary(replaced(node, lhs=lhs, rhs=rhs), compiler))

@@ -87,10 +87,6 @@ def _key(name: str) -> str:
     return f".{computed(jsonb.dump, name)}"
 
 
-def _index(position: int) -> str:
-    return f"[{'#' * (position < 0)}{position}]"
-
-
 def _steps(node: Any) -> tuple[Any, list[Any]]:
     """Return the expression below a chain of keys, and the keys. As in Django, a single key may be an integer."""
     steps: list[Any] = []
@@ -109,7 +105,7 @@ def _paths(steps: list[Any]) -> list[Sql] | None:
         position = step if isinstance(step, int) else jsonb.index_of(step)
         if position is not None and abs(position) >= 2**31:
             return None
-        as_position = [] if position is None else [_index(position)]
+        as_position = [] if position is None else [f"[{'#' * (position < 0)}{position}]"]
         as_key = [_key(step)] if isinstance(step, str) else []
         choices.append(as_position + as_key)
     if sum(len(each) - 1 for each in choices) > 2:
@@ -146,11 +142,9 @@ def _key_transform(node: Any, compiler: Any) -> Sql:
     if not is_cheap(node):
         return fill("pg1_json_text({0})", _value(node, compiler))
     nested = SPACED.format("{0} -> {1}")
-    return fill(
-        "CASE json_type({0}, {1}) WHEN 'text' THEN {0} ->> {1} WHEN 'object' THEN " + nested
-        + " WHEN 'array' THEN " + nested + " ELSE nullif({0} -> {1}, 'null') END",
-        *located(node, compiler),
-    )  # fmt: skip
+    cases = f"WHEN 'text' THEN {{0}} ->> {{1}} WHEN 'object' THEN {nested} WHEN 'array' THEN {nested}"
+    template = f"CASE json_type({{0}}, {{1}}) {cases} ELSE nullif({{0}} -> {{1}}, 'null') END"
+    return fill(template, *located(node, compiler))
 
 
 @translates(keys.KeyTransformIsNull)

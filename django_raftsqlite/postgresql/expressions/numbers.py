@@ -122,8 +122,6 @@ def _operator(node: Any, compiler: Any) -> Sql | None:
     nodes = types.operands(node) if is_function else [node.lhs, node.rhs]
     if target.kind not in {"integer", "float"} or types.common_type(map(type_of, nodes)).kind not in types.NUMBERS:
         return None
-    if target == FLOAT and float4.is_real(node):
-        return None
     is_simple = target != FLOAT and all(isinstance(each, Col | models.Value) for each in nodes)
     if not is_simple and (quick := rewritten(node, compiler, _tested_together)):
         return quick

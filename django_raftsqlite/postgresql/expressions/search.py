@@ -157,8 +157,7 @@ def call_by_name(name: str, nodes: list[Any], compiler: Any) -> Sql:
     write, counts = _FUNCTIONS[name]
     if len(nodes) not in counts:
         raise refusal(f"{name}() with {len(nodes)} arguments", "Use the expressions of django.contrib.postgres.")
-    sql, params = write(name, nodes, compiler)
-    return sql, list(params)
+    return write(name, nodes, compiler)
 
 
 def plain_call(node: Any, compiler: Any) -> Sql | None:

@@ -91,6 +91,14 @@ def _is_simple(node: Any) -> bool:
     return isinstance(node, Col | Ref | models.Value)
 
 
+def replaced(node: Any, **attributes: Any) -> Any:
+    """Return a copy of a node with other values for some attributes."""
+    copy = node.copy()
+    for name, value in attributes.items():
+        setattr(copy, name, value)
+    return copy
+
+
 def by_django(node: Any, compiler: Any) -> Sql:
     """Return the SQL that Django writes for a node. The node's children are translated as usual."""
     node = regrouped(node)

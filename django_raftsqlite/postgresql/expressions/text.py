@@ -48,17 +48,14 @@ def _case_classes() -> dict[int, str]:
     return {upper: f"[{characters}]" for upper, characters in found.items()}
 
 
-def _text_operand(node: Any, compiler: Any) -> Sql:
-    return (ordinary if type_of(node).kind == "inet" else as_text)(node, compiler)
-
-
 @translates(lookups.PatternLookup, lookups.IExact, lookups.Regex)
 def _lookup(node: Any, compiler: Any) -> Sql | None:
     name = node.lookup_name.removeprefix("i")
     folds = name != node.lookup_name
     if name not in {"regex", *_WILDCARDS} or type_of(node.lhs).kind == "other":
         return None
-    lhs = _text_operand(node.lhs.resolve_expression(compiler.query), compiler)
+    operand = node.lhs.resolve_expression(compiler.query)
+    lhs = (ordinary if type_of(operand).kind == "inet" else as_text)(operand, compiler)
     constant = str(node.rhs) if node.rhs_is_direct_value() else None
     if isinstance(node.rhs, str):
         constant = str.__str__(node.rhs)  # of an enumeration, the value

@@ -379,10 +379,6 @@ def _truncated(node: Any) -> Type | None:
     return TIMESTAMP if type_of(node.lhs).kind == gives_timestamp else Type("datetime")
 
 
-def _always(found: Type) -> Callable[[Any], Type]:
-    return lambda _node: found
-
-
 TRIGONOMETRIC: Final = (
     *(functions.ACos, functions.ASin, functions.ATan, functions.ATan2, functions.Cos, functions.Cot),
     *(functions.Sin, functions.Tan, functions.Degrees, functions.Radians),
@@ -395,17 +391,17 @@ _RULES: Final[dict[type, Callable[[Any], Type | None]]] = {
     **dict.fromkeys(CHOOSING, lambda node: _of_branches(branches(node))),
     functions.NullIf: _null_if,
     CombinedExpression: _combined,
-    TemporalSubtraction: _always(DURATION),
+    TemporalSubtraction: lambda _: DURATION,
     functions.Abs: lambda node: _of_branches(node.source_expressions),
     functions.Mod: lambda node: _of_operator("%%", *map(type_of, operands(node))),
     functions.Round: _round,
-    functions.Log: _always(NUMERIC),
+    functions.Log: lambda _: NUMERIC,
     **dict.fromkeys((functions.Ceil, functions.Floor, functions.Sign), _numeric_or_float),
     **dict.fromkeys((functions.Exp, functions.Ln, functions.Power, functions.Sqrt), _numeric_or_float),
-    **dict.fromkeys(TRIGONOMETRIC, _always(FLOAT)),
+    **dict.fromkeys(TRIGONOMETRIC, lambda _: FLOAT),
     functions.Extract: lambda node: Type("numeric", 6 if node.lookup_name.lower() in {"epoch", "second"} else 0),
     TruncBase: _truncated,
     models.Sum: _sum,
     **dict.fromkeys((models.Avg, models.StdDev, models.Variance), _mean),
-    **dict.fromkeys((models.Count, functions.Rank, functions.DenseRank, functions.RowNumber), _always(BIGINT)),
+    **dict.fromkeys((models.Count, functions.Rank, functions.DenseRank, functions.RowNumber), lambda _: BIGINT),
 }

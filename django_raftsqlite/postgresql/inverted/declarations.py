@@ -56,11 +56,8 @@ def term_of(kind: str, node: Any, connection: Any) -> Term | None:
 
 
 def _keeps_trigrams(node: Any) -> bool:
-    if type(node) is Cast:
-        is_neutral = type(node.output_field) is models.TextField and not node.extra
-    else:
-        is_neutral = type(node) in {Upper, Lower} and not node.extra
-    return is_neutral and type_of(node.source_expressions[0]).kind == "text"
+    is_neutral = type(node) in {Upper, Lower} or (type(node) is Cast and type(node.output_field) is models.TextField)
+    return is_neutral and not node.extra and type_of(node.source_expressions[0]).kind == "text"
 
 
 def terms_of(model: Any, options: dict[str, Any], connection: Any) -> list[Term]:
