@@ -164,7 +164,7 @@ class Guards:
                     changed = {each.node for each in changed_comparisons(source, postgresql=postgresql)}
                     self._changed |= {function.name} if changed.intersection(ast.walk(function)) else set()
         for function, source in functions:
-            wrapped = [use for each in function.args.args[:1] for use in source.uses(each.arg)]
+            wrapped = [use for each in function.args.args[:1] for use in source.uses[each.arg]]
             calls = [use for use in wrapped if getattr(source.parents[use], "func", None) is use]
             inside = [use for use in calls if any(parent is function for _, parent in source.outwards(use))]
             with suppress(RecursionError):
@@ -188,7 +188,7 @@ class Guards:
                 name = parent.name if isinstance(parent, ast.FunctionDef) else last_name(parent.targets[0])
                 seen |= {parent}
                 reasons = set()
-                for use in source.uses(name):
+                for use in source.uses[name]:
                     reasons.add(self.unused(use, source, seen))
                     if None in reasons:
                         break
@@ -227,10 +227,8 @@ class Guards:
                 result = self._result(operand, source, seen)
                 return None if result is None else not result
             case ast.BoolOp(operator, values):
-                decisive, results = (
-                    isinstance(operator, ast.Or),
-                    {self._result(each, source, seen) for each in values},
-                )
+                decisive = isinstance(operator, ast.Or)
+                results = {self._result(each, source, seen) for each in values}
                 return decisive if decisive in results else None if None in results else not decisive
         match source.values(test):
             case [value] if value not in seen:

@@ -147,14 +147,10 @@ def _text(node: ast.AST) -> str | None:
             texts = [_text(left), _text(right)]
             return None if texts == [None, None] else "".join(HOLE if each is None else each for each in texts)
         case ast.BinOp(ast.Constant(str(text)), ast.Mod()):
-            return _formatted(text)
+            return re.sub(r"%%|%(?:\(\w+\))?[sdrif]", lambda found: "%" if found[0] == "%%" else HOLE, text)
         case ast.Call(ast.Attribute(ast.Constant(str(glue)), "join"), [ast.List(parts) | ast.Tuple(parts)]):
             return glue.join(_text(each) or HOLE for each in parts)
     return None
-
-
-def _formatted(text: str) -> str:
-    return re.sub(r"%%|%(?:\(\w+\))?[sdrif]", lambda found: "%" if found[0] == "%%" else HOLE, text)
 
 
 def _own_expressions(source: Source) -> tuple[set[str], list[ast.ClassDef]]:

@@ -165,10 +165,6 @@ class Source:
         scopes = [*self._scopes(node), None] if isinstance(node, ast.Name) else [None]
         return next((found for scope in scopes if (found := self._bindings.get((scope, self._key(node))))), [])
 
-    def uses(self, name: str) -> list[ast.AST]:
-        """Return the nodes that read a name."""
-        return self._uses.get(name, [])
-
     def _scopes(self, node: ast.AST) -> list[ast.AST]:
         return [parent for _, parent in self.outwards(node) if isinstance(parent, _FUNCTIONS)]
 
@@ -180,12 +176,13 @@ class Source:
         return "" if is_foreign else last_name(node)
 
     @cached_property
-    def _uses(self) -> dict[str, list[ast.AST]]:
+    def uses(self) -> dict[str, list[ast.AST]]:
+        """The nodes that read each name. An unknown name has none."""
         found: dict[str, list[ast.AST]] = defaultdict(list)
         for node in self.nodes:
             if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load):
                 found[node.id].append(node)
-        return dict(found)
+        return found
 
     @cached_property
     def _bindings(self) -> dict[tuple[ast.AST | None, str], list[ast.AST]]:

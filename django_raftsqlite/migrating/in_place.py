@@ -65,7 +65,7 @@ class InPlace:
         if not rewrites_rows:
             definition += " NULL" if field.null else " NOT NULL"
         with editor.one_transaction():
-            self._alter(model, f"ADD COLUMN {self._quote(field.column)} {definition}", _name(model, field))
+            self._alter(model, f"ADD COLUMN {self._quote(field.column)} {definition}", field)
             if rewrites_rows and default is not None:
                 self._fill(model, field, editor.prepare_default(default))
             if rewrites_rows and not field.null:
@@ -96,7 +96,7 @@ class InPlace:
                     self._fill(model, new, editor.prepare_default(default))
                 self._set_not_null(model, new)
             elif new.null and not old.null:
-                self._alter(model, f"ALTER COLUMN {self._quote(new.column)} DROP NOT NULL", _name(model, new))
+                self._alter(model, f"ALTER COLUMN {self._quote(new.column)} DROP NOT NULL", new)
             for name in after.keys() - before.keys():
                 editor.execute(after[name], None)
         return True
@@ -114,7 +114,7 @@ class InPlace:
         with editor.one_transaction():
             for name in self._indexes(model, field):
                 editor.execute(f"DROP INDEX {self._quote(name)}", None)
-            self._alter(model, f"DROP COLUMN {self._quote(field.column)}", _name(model, field))
+            self._alter(model, f"DROP COLUMN {self._quote(field.column)}", field)
         return True
 
     def add_constraint(self, model: Any, constraint: Any) -> bool:
@@ -135,12 +135,12 @@ class InPlace:
 
     # ---- statements
 
-    def _alter(self, model: Any, change: str, column: str, kind: str = "CHECK") -> None:
-        with _naming(f"{kind} constraint failed: {column}", model):
+    def _alter(self, model: Any, change: str, field: Any, kind: str = "CHECK") -> None:
+        with _naming(f"{kind} constraint failed: {model._meta.db_table}.{field.column}", model):
             self._editor.execute(f"ALTER TABLE {self._quote(model._meta.db_table)} {change}", None)
 
     def _set_not_null(self, model: Any, field: Any) -> None:
-        self._alter(model, f"ALTER COLUMN {self._quote(field.column)} SET NOT NULL", _name(model, field), "NOT NULL")
+        self._alter(model, f"ALTER COLUMN {self._quote(field.column)} SET NOT NULL", field, "NOT NULL")
 
     def _fill(self, model: Any, field: Any, value: str) -> None:
         """Replace the column's NULLs, which can break no foreign key except the column's own."""
@@ -285,10 +285,6 @@ def _may_leave_default(field: Any) -> bool:
 
 def _index_name(statement: Any) -> str:
     return str(statement.parts["name"]).strip('"')
-
-
-def _name(model: Any, field: Any) -> str:
-    return f"{model._meta.db_table}.{field.column}"
 
 
 @contextmanager
