@@ -42,6 +42,7 @@ from .backed_up_site import RunningStore, directory, readable
 FIXTURES = Path(__file__).parents[1] / "fixtures"
 EXPECTED = {path.parent.name: json.loads(path.read_text()) for path in sorted(FIXTURES.glob("*/expected.json"))}
 FORMATS = [release for release, sets in EXPECTED.items() if "one" in sets]
+WATCHED = [release for release, sets in EXPECTED.items() if "watched" in sets]
 PRESENT = Path(__file__).parents[2]
 FIRST = FIXTURES / "format1/django_raftsqlite-0.1.0-py3-none-any.whl"
 FOURTH = FIXTURES / "format4/django_raftsqlite-0.2.0-py3-none-any.whl"
@@ -194,8 +195,9 @@ def test_a_rebuilt_site_keeps_its_source_its_drills_and_the_history_of_its_uploa
         assert site("photos()") == {"Anna": "of Anna"}
 
 
-def test_a_consumer_resumes_and_an_encrypted_site_is_rebuilt(unpack: Callable[[str, str], Path]) -> None:
-    folder = unpack("format10", "watched")
+@pytest.mark.parametrize("release", WATCHED)
+def test_a_consumer_resumes_and_an_encrypted_site_is_rebuilt(release: str, unpack) -> None:
+    folder = unpack(release, "watched")
     with encrypted_site(folder) as site:
         site(f"while node_status()['protocol']['used'] < {NEWEST}: time.sleep(0.02)", "None")
         assert site(*FOLLOW) == [[False, [2, 3]]]
@@ -206,11 +208,13 @@ def test_a_consumer_resumes_and_an_encrypted_site_is_rebuilt(unpack: Callable[[s
     shutil.rmtree(folder / "site")
     with encrypted_site(folder) as site:
         site.raft("restore")
-        assert site("[each.name for each in Customer.objects.all()]") == EXPECTED["format10"]["watched"]
+        assert site("[each.name for each in Customer.objects.all()]") == EXPECTED[release]["watched"]
 
 
-def test_what_format_10_has_encrypted_stays_so_and_its_missing_key_is_named(unpack) -> None:
-    folder = unpack("format10", "watched")
+@pytest.mark.parametrize("release", WATCHED)
+def test_what_a_release_has_encrypted_stays_so_and_its_missing_key_is_named(release: str, unpack) -> None:
+    folder = unpack(release, "watched")
+    segments = "need another key" if release == "format10" else "need the key age1"  # format 10 marks no keys
     with RunningStore(folder / "site", directory(folder / "storage"), ALONE_SITE) as site:
         assert "--stop-encrypting" in site.raft("backup", status=1)
     (folder / "key").write_text(new_key())
@@ -218,7 +222,7 @@ def test_what_format_10_has_encrypted_stays_so_and_its_missing_key_is_named(unpa
         site("connection.ensure_connection()")
         eventually(lambda: "cannot open" in site("raft(['status'])")[1], "the status has a warning")
         for said in (site("raft(['status'])")[1], site.raft("backups"), site.raft("drill --max-age 9999d", status=1)):
-            assert ".sqlite3.age needs the key age1" in said and "need another key" in said
+            assert ".sqlite3.age needs the key age1" in said and segments in said
     assert not readable(folder / "storage", b"Anna")
 
 
