@@ -144,8 +144,9 @@ class Postgresql(Database):
                 self._sessions[name].suspend()
             self._pipes[client].send(None)
             running: str | None = client
-            self.had_a_race = False
+            self.had_a_race, sent_back = False, set[str]()
             while running:
+                sent_back.discard(running)
                 self._sessions[running].resume()
                 reports |= self._settle([running])
                 if running not in reports and running in stale:  # it has woken, and waits for a second row
@@ -157,7 +158,7 @@ class Postgresql(Database):
                     self._pipes[running].send("waited")
                 left = [name for name in (*waiting, client) if name not in reports]
                 waits = self._waits() if left else {}
-                if left and self._send_back(waits, left):
+                if left and self._send_back(waits, left, sent_back):
                     waits = self._waits()
                 running = next((name for name in left if not waits[name]), None)
                 if running is None and (circle := _deadlocked(waits)):
@@ -190,12 +191,16 @@ class Postgresql(Database):
         self._pipes[client].send(LOOK)
         self._pipes[client].recv()
 
-    def _send_back(self, waits: Mapping[str, list[str]], left: Sequence[str]) -> bool:
-        """Take the woken statements that may be passed out of the first client's way. Return whether any were."""
-        woken = [name for name in waits[left[0]] if name in left and not waits[name]]
+    def _send_back(self, waits: Mapping[str, list[str]], left: Sequence[str], sent_back: set[str]) -> bool:
+        """Take the woken statements that may be passed out of the first client's way. Return whether any were.
+
+        Those that were ``sent_back`` have not begun again, so PostgreSQL would ignore their cancellation.
+        """
+        woken = [name for name in waits[left[0]] if name in left and not waits[name] and name not in sent_back]
         found = [name for name in woken if may_be_passed(self.reports[name].sql, self.imitations)]
         for name in found:
             self._restart(name, suspended=True)
+            sent_back.add(name)
         return bool(found)
 
     def _restart(self, client: str, *, suspended: bool = False) -> None:
