@@ -296,6 +296,10 @@ def test_a_resent_commit_of_the_write_leases_holder_costs_nobody_a_row_lock(seed
     assert run(for_lock_manager(seed)).violation is None
 
 
+def test_the_report_of_a_transaction_that_has_committed_meanwhile_costs_nobody_a_row_lock():
+    assert run(for_lock_manager(50056)).violation is None
+
+
 def test_a_transaction_whose_locked_parent_was_deleted_gets_a_conflict_and_no_integrity_error():
     assert run(for_lock_manager(3127)).violation is None
 

@@ -100,7 +100,7 @@ class LockManager:
         if holder.call is not None:  # the owner has given that request up
             self.queues.remove(holder)
         holder.owner, holder.number, holder.call, holder.state = call.owner, call.number, call, ACTIVE
-        holder.position, holder.active, holder.has_waited = 0, self.now, False
+        holder.position, holder.active, holder.has_waited, holder.has_asked = 0, self.now, False, True
         if call.lease and call.locks:
             holder.began = LONG_AGO
         for lock in call.reduced:
@@ -305,7 +305,7 @@ class LockManager:
         holder = self._holders.get(access.owner)
         if access.number and (holder is None or holder.state is not ACTIVE or access.number <= holder.number):
             return False
-        if not self._knows_all and access.term not in {0, self.term}:
+        if not self._knows_all and (access.term not in {0, self.term} or (holder and not holder.has_asked)):
             return False  # it would count as having had the rows that are about to be reported
         # The write lease's holder has respected a list of all others' locks, which came with the count of their
         # grants. If that count is still the same, they have no lock that the list lacks.

@@ -49,6 +49,7 @@ class Holder:
     grants: int = 0  # its share of the table's
     granted_at: int = 0
     is_wanted: bool = False  # whether its locks have been in a request's way
+    has_asked: bool = False  # in this term; until then, it may have committed and passed its locks on
     # Its latest request
     number: int = 0
     call: LockCall | None = None  # until the final answer
@@ -155,7 +156,7 @@ class LockTable:
 
     def release(self, holder: Holder, entry: int) -> None:
         """Free all locks of a holder. ``entry`` is the log index of its COMMIT or its revocation, or else 0."""
-        is_real = holder.state is not HINTED
+        is_real = bool(entry) or holder.has_asked
         for name, keys in list(holder.held.items()):
             table = self._tables[name]
             for key, mode in islice(keys.items(), INDEXED_KEYS):

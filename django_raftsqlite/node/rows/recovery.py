@@ -38,7 +38,7 @@ class Recovery:
         blockers = (each for lock in report.locks for each in self._table.blockers(lock, holder))
         rivals = [each for each in blockers if each.state is not HINTED]
         # A rival with an earlier grant has committed or lost the lock, and did not know when it reported.
-        has_lost = any(each.granted_at >= report.granted_at or each.number for each in rivals)
+        has_lost = any(each.granted_at >= report.granted_at or each.has_asked for each in rivals)
         return None if has_lost or self._was_used(report) else rivals
 
     def _was_used(self, report: LockCall) -> bool:

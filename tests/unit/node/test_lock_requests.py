@@ -1,7 +1,11 @@
 """Orders of requests that the simulation's clients do not reach."""
 
-from django_raftsqlite.node.messages.locks import Access, Action, Ids, LockCall, Owner
+import pytest
+
+from django_raftsqlite.node.messages.locks import Access, Action, Ids, LockCall, Owner, Reply
 from django_raftsqlite.node.rows.lock_manager import LockManager
+from django_raftsqlite.sqlite.entry import RowLock
+from django_raftsqlite.sqlite.lock_modes import LOCKED
 
 
 def test_a_commit_enters_the_log_although_it_ends_the_wait_of_its_owners_abandoned_list():
@@ -16,3 +20,40 @@ def test_a_commit_enters_the_log_although_it_ends_the_wait_of_its_owners_abandon
     assert manager.take_counters(commit.locks) == {"item": 1}
     manager.enter(commit)
     assert len(manager) == 0
+
+
+ROW = RowLock("item", 1, LOCKED)
+
+
+def report(manager, name, granted_at):
+    """Report ROW to the leader of term 2, and return the reply."""
+    call = LockCall(Owner(name), Action.CONFIRM, [ROW], number=5, term=1, granted_at=granted_at, leader=2)
+    manager.request("node", call)
+    return [answer.reply for _, owner, answer in manager.answers if owner == name][-1]
+
+
+@pytest.mark.parametrize("is_released", [False, True])
+@pytest.mark.parametrize("resent", [None, Access([], "first", 4), Access(owner="first", number=4, term=1)])
+def test_the_later_grant_wins_against_a_transaction_that_does_not_know_of_its_commit(resent, is_released):
+    manager = LockManager(2, 15, 1)
+    assert report(manager, "first", 14) is Reply.GRANTED
+    if resent:
+        (manager.enter if manager.admits(resent) else manager.refuse)(resent)
+    if is_released:
+        manager.request("node", LockCall(Owner("first"), Action.RELEASE, number=6))
+    assert report(manager, "second", 15) is Reply.GRANTED
+
+
+@pytest.mark.parametrize("end", ["none", "commit", "rollback"])
+def test_a_report_loses_against_a_transaction_that_has_gone_on_with_the_row(end):
+    manager = LockManager(2, 15, 1)
+    report(manager, "first", 14)
+    manager.request("node", LockCall(Owner("first"), Action.WAIT, number=6, term=2))
+    if end == "commit":
+        commit = Access([], "first", 7)
+        assert manager.admits(commit)
+        manager.last_index += 1
+        manager.enter(commit)
+    elif end == "rollback":
+        manager.request("node", LockCall(Owner("first"), Action.RELEASE, number=7))
+    assert report(manager, "second", 15) is Reply.LOST
