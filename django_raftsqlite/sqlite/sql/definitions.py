@@ -133,12 +133,9 @@ def _is_table(connection: apsw.Connection, name: str) -> bool:
 def _closing(words: list[Token], opening: int) -> int:
     depth = 0
     for i in range(opening, len(words)):
-        if words[i].text == "(":
-            depth += 1
-        elif words[i].text == ")":
-            depth -= 1
-            if depth == 0:
-                return i
+        depth += (words[i].text == "(") - (words[i].text == ")")
+        if depth == 0:
+            return i
     return len(words)
 
 

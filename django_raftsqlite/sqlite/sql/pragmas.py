@@ -26,42 +26,35 @@ Each transaction takes its values into the log, so that all nodes run the transa
 REPLICATED: Final = frozenset({"application_id", "user_version"})
 """The pragmas that store a value in the file header. Setting one is a replicated write."""
 
-READS: Final = frozenset(
+_LOGICAL_READS: Final = frozenset(
     {
-        "collation_list",
-        "compile_options",
-        "data_version",
-        "database_list",
         "foreign_key_check",
         "foreign_key_list",
-        "freelist_count",
-        "function_list",
         "index_info",
         "index_list",
         "index_xinfo",
-        "integrity_check",
-        "module_list",
-        "page_count",
-        "pragma_list",
-        "quick_check",
-        "stats",
         "table_info",
         "table_list",
         "table_xinfo",
     }
 )
+READS: Final = _LOGICAL_READS | {
+    "collation_list",
+    "compile_options",
+    "data_version",
+    "database_list",
+    "freelist_count",
+    "function_list",
+    "integrity_check",
+    "module_list",
+    "page_count",
+    "pragma_list",
+    "quick_check",
+    "stats",
+}
 """The pragmas that only read. An argument names the object to inspect."""
 
-LOGICAL: Final = REPLICATED | {
-    "foreign_key_check",
-    "foreign_key_list",
-    "index_info",
-    "index_list",
-    "index_xinfo",
-    "table_info",
-    "table_list",
-    "table_xinfo",
-}
+LOGICAL: Final = REPLICATED | _LOGICAL_READS
 """The pragmas whose table-valued functions give the same result on every node, and so may be used in a write."""
 
 HARMLESS: Final = frozenset(
