@@ -430,11 +430,7 @@ class RaftDriver:
 
     @property
     def must_truncate(self) -> bool:
-        """Whether the start of the log must be truncated before a node may join.
-
-        This is the case if the database has changes that never passed through the log. Truncation forces the new node
-        to start from a snapshot, which includes those changes.
-        """
+        """Whether the log must be truncated before a node may join; see :attr:`Membership.must_truncate`."""
         return self._replica is not None and self._failed is None and self._replica.membership.must_truncate
 
     @property
@@ -444,10 +440,7 @@ class RaftDriver:
         return int(noted) + 2 if noted else 0
 
     def note_unlogged(self, index: int) -> None:
-        """Record that the database's state at ``index`` includes changes that never passed through the log.
-
-        A joining node then needs a snapshot, since replaying the log would miss those changes.
-        """
+        """Record changes that never passed through the log; see :func:`~.member.bootstrap.note_unlogged`."""
         self._with_replica(lambda replica: note_unlogged(replica.log, index))
 
     def installed(self, index: int, term: int) -> None:
@@ -468,7 +461,7 @@ class RaftDriver:
         when the term ends.
         """
         if protocol > self._supported:
-            self._with_replica(Replica.expect_protocol)
+            self._with_replica(lambda replica: replica.membership.pause_admissions(paused=True))
 
     def require_protocol(self, protocol: int) -> None:
         """Record that the cluster uses this protocol version, and refuse peers that do not support the version."""
@@ -476,7 +469,7 @@ class RaftDriver:
             self._supported = protocol
             if self._transport is not None:
                 self._transport.require_protocol(protocol)
-            self._with_replica(lambda replica: replica.resume_admissions())
+            self._with_replica(lambda replica: replica.membership.pause_admissions(paused=False))
             self._with_replica(self._use_flat_file)
 
     def _use_flat_file(self, replica: Replica) -> None:
@@ -686,7 +679,7 @@ class RaftDriver:
         self._handle(lambda replica: replica.note_dns_problem(problem))
 
     def on_not_member(self, peer: str, index: int) -> None:
-        self._handle(lambda replica: replica.membership.on_not_member(peer, index))
+        self._handle(lambda replica: replica.membership.receive(peer, "not_member", {"index": index, "id": b""}))
 
     @property
     def _running(self) -> Replica | None:
@@ -744,7 +737,7 @@ class RaftDriver:
     def _tick(self) -> None:
         try:
             self._allow_for_stall()
-            self._with_replica(self._truncate)
+            self._with_replica(lambda replica: replica.compact(self._truncate_at))
             self._with_replica(lambda replica: replica.tick())
             self.distance = 0.0 if self._replica is None else self._replica.distance
             self.settle()
@@ -760,10 +753,6 @@ class RaftDriver:
         truncating = replica.first_index < self._truncate_at
         self._due = self.loop.time() + (self.config.heartbeat / 2 if truncating else replica.next_tick_delay)
         self._timer = self.loop.call_at(self._due, self._tick)
-
-    def _truncate(self, replica: Replica) -> None:
-        if replica.first_index < self._truncate_at:
-            replica.compact(self._truncate_at)
 
     def _allow_for_stall(self) -> None:
         """Notify the replica if the loop has stalled, so that the stall is not mistaken for silent peers.

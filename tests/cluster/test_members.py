@@ -33,11 +33,11 @@ def test_a_leader_that_is_raising_the_protocol_admits_nobody_until_it_is_in_use(
     with Simulation("abc", tmp_path, seed=1) as simulation:
         leader = simulation[simulation.elect()]
         simulation.run(1)
-        leader.expect_protocol()
+        leader.membership.pause_admissions(paused=True)
         simulation.join("d:1")
         simulation.run(2)
         assert "d:1" not in leader.members
-        leader.resume_admissions()
+        leader.membership.pause_admissions(paused=False)
         settled(simulation, [*"abc", "d:1"])
 
 

@@ -49,7 +49,6 @@ class PreVote:
     def end(self) -> None:
         """End the round, because a leader was heard from, the term has advanced, or the election begins."""
         self.term = None
-        self._granted = set()
 
 
 @dataclass(eq=False, repr=False)

@@ -114,7 +114,10 @@ class LeadershipTransfer:
 
     def tick(self, now: float) -> None:
         """Start a leadership transfer if this leader is reluctant, and retry or expire a requested transfer."""
-        self._yield_leadership(now)
+        if not self._raft.established:
+            self._reluctance.deposed()
+        elif (successor := self._reluctance.successor(now, self._raft.last_index, self._matches())) is not None:
+            self._raft.transfer(successor)
         self._advance()
 
     def _advance(self) -> None:
@@ -157,15 +160,6 @@ class LeadershipTransfer:
         if self._request is not None or not self._raft.is_voter:
             return True
         return self._reluctance.yielding(clock.now())
-
-    def _yield_leadership(self, now: float) -> None:
-        """If this leader is reluctant, transfer leadership to an up-to-date member that is willing to lead."""
-        if not self._raft.established:
-            self._reluctance.deposed()
-            return
-        successor = self._reluctance.successor(now, self._raft.last_index, self._matches())
-        if successor is not None:
-            self._raft.transfer(successor)
 
     def _matches(self) -> list[tuple[str, int]]:
         voters = self._raft.log.members.voters

@@ -143,9 +143,7 @@ class Membership:
     """Changes the members one at a time (Raft thesis chapter 4), and handles the messages about membership.
 
     A configuration is in force as soon as its log entry is written. ``sessions_stale`` asks the driver to reconnect
-    to all peers, usually because this node has just become part of a cluster. While the current term equals
-    ``closed_in``, this leader admits no members, because it is raising the protocol version and cannot yet refuse
-    older nodes.
+    to all peers, usually because this node has just become part of a cluster.
     """
 
     config: RaftConfig
@@ -168,7 +166,7 @@ class Membership:
         self._requests: dict[bytes, int] = {}
         self._requested_at = float("-inf")
         self.sessions_stale = False
-        self.closed_in: int | None = None
+        self._closed_in: int | None = None
         self._promotable: frozenset[str] | None = None
 
     def change(self, make: Callable[[Members], Members], *, request: bytes | None = None) -> int:
@@ -283,6 +281,10 @@ class Membership:
         except ChangeRefused:
             pass  # A later tick tries again.
 
+    def pause_admissions(self, *, paused: bool) -> None:
+        """Admit no members in this term, while the protocol version rises and older nodes cannot yet be refused."""
+        self._closed_in = self.raft.term if paused else None
+
     def allow_promotion(self, peers: frozenset[str]) -> None:
         """Allow only ``peers`` to be promoted to voters from now on. Until the first call there is no such limit."""
         self._promotable = peers
@@ -300,14 +302,6 @@ class Membership:
         """
         members = self.log.members
         return members.index if self._settled and address not in members else 0
-
-    def on_not_member(self, peer: str, index: int) -> None:
-        """Handle a peer's refusal to connect on the grounds that this node is not a member.
-
-        ``index`` is the log index of the committed configuration that lacks this node. The refusal is treated as a
-        ``not_member`` message.
-        """
-        self.receive(peer, "not_member", {"index": index, "id": b""})
 
     def _notify_non_members(self) -> None:
         """Send a ``not_member`` notice to each connected peer that is not a member, or whose disk was replaced.
@@ -424,7 +418,7 @@ class Membership:
                 again=message["again"],
             )
             if changed is not None:
-                if self.closed_in == self.raft.term:
+                if self._closed_in == self.raft.term:
                     return reply  # the node repeats the request
                 self.change(lambda _: changed)
         except ChangeRefused as refused:

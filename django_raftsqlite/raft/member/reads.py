@@ -114,11 +114,6 @@ class ReadRounds:
         self._heartbeat = heartbeat
         self._sent_at = self._all_probed_at = 0.0
 
-    def add(self, done: Done) -> None:
-        """Queue a read on the leader, and begin a round if possible."""
-        self._reads.add(done)
-        self.begin()
-
     def begin(self) -> None:
         """Begin a round if reads are waiting and an entry of the leader's own term is committed."""
         while self._reads.waiting and not self._reads.in_flight and self._raft.established:

@@ -259,11 +259,7 @@ class Replica:
         self._after()
 
     def note_peer_commit(self, peer: str, index: int, term: int) -> tuple[int, int] | None:
-        """Record that ``peer`` has committed entry ``index`` of ``term``, so that no member with a shorter log leads.
-
-        If this member already leads with a shorter log, the two logs have diverged. In that case, return the range of
-        indexes in which they diverge, and otherwise None.
-        """
+        """Record that ``peer`` has committed entry ``index`` of ``term``; see :meth:`Elections.note_peer_commit`."""
         return self._elections.note_peer_commit(peer, index, term)
 
     def refused(self, peer: str, why: str | None) -> None:
@@ -447,17 +443,6 @@ class Replica:
             if silence < self._raft.min_election_timeout and self._elections.bytes_arrived(peer, now - silence):
                 self._outbox.send(peer, {"type": "ping"})
 
-    def resume_admissions(self) -> None:
-        """Resume admitting members, because the cluster's protocol version has been raised."""
-        self.membership.closed_in = None
-
-    def expect_protocol(self) -> None:
-        """Stop admitting new members while this leader raises the cluster's protocol version.
-
-        Admissions resume with :meth:`resume_admissions`, or when the term ends.
-        """
-        self.membership.closed_in = self.term
-
     def flush(self) -> None:
         """Sync the log, send the messages that waited for the sync, and run any pending Raft work. Cheap when idle.
 
@@ -530,7 +515,8 @@ class Replica:
         if not self.is_leader:
             done(None)
             return
-        self._rounds.add(done)
+        self._reads.add(done)
+        self._rounds.begin()
 
     def index_confirmed_by(self, peer: str, term: int) -> int | None:
         """Return a read index for a peer's reads without sending probes, or None if :meth:`read_index` is needed.

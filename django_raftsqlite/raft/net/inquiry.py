@@ -29,21 +29,18 @@ def who_answers(config: RaftConfig, addresses: Collection[str]) -> dict[str, int
     """
     with ThreadPoolExecutor(max_workers=8, thread_name_prefix="raftsqlite inquiry") as pool:
         answers = zip(addresses, pool.map(lambda address: _query(config, address), addresses), strict=True)
-        return {address: answer[0] for address, answer in answers if answer is not None}
+        return {address: answer or None for address, answer in answers if answer is not None}
 
 
-def _query(config: RaftConfig, address: str) -> tuple[int | None] | None:
-    """Contact the member at ``address``, and return None if no member answers.
-
-    Otherwise return a tuple of one item: the member's commit index, or None if the member did not report the index.
-    """
+def _query(config: RaftConfig, address: str) -> int | None:
+    """Return the commit index of the member at ``address``: 0 if it reports none, and None if no member answers."""
     # Every member answers the hello of a node without a cluster, since such a node may request admission.
     message = _greet(config, address, cluster=b"")
     if message.get("magic") == MAGIC and isinstance(message.get("facts"), dict):
-        return None if message.get("fresh") else (committed(str(message["facts"].get(FACT, "")))[0] or None,)
+        return None if message.get("fresh") else committed(str(message["facts"].get(FACT, "")))[0]
     if "refused" in message:  # Only a node that has a cluster objects to another one, or to the protocols.
         refusal = str(_greet(config, address, cluster=b"another").get("refused"))
-        return (None,) if "another cluster" in refusal or "speaks protocol" in refusal else None
+        return 0 if "another cluster" in refusal or "speaks protocol" in refusal else None
     return None
 
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from math import inf
 from typing import TYPE_CHECKING, Any, cast
 
-from ...common.addresses import split_address
+from ...common.addresses import split_address, with_port
 from .frames import KEEPALIVE, MAX_FRAME, FrameDecoder, FrameError
 from .handshake import (
     Certificate,
@@ -69,7 +69,6 @@ class Session(asyncio.Protocol):
         self._deadline: asyncio.TimerHandle | None = None
         self._unsent: list[bytes] = []
         self._closed = False
-        self._released = False
         self.remote = dial or "?"
         self.peer: str | None = None
         self.newest = 0  # the newest version of the protocol that the peer speaks
@@ -297,9 +296,6 @@ class Session(asyncio.Protocol):
             logger.log(level or logging.WARNING, "Refused a connection from %s: %s", self.remote, reason, extra=extra)
 
     def _release(self) -> None:
-        if self._released:
-            return
-        self._released = True
         if self._deadline is not None:
             self._deadline.cancel()
         if not self.done.done():
@@ -310,4 +306,4 @@ class Session(asyncio.Protocol):
 def _format(peername: Any) -> str:
     if not isinstance(peername, tuple) or len(peername) < 2:
         return "?"
-    return f"[{peername[0]}]:{peername[1]}" if ":" in str(peername[0]) else f"{peername[0]}:{peername[1]}"
+    return with_port(str(peername[0]), peername[1])
