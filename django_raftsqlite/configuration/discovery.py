@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from urllib.parse import parse_qsl, urlsplit
 
-from ..common.addresses import is_loopback, parse_address, split_address
+from ..common.addresses import is_loopback, parse_address, split_address, with_port
 from ..common.wording import suggest
 
 SCHEMES = ("dns://", "dns+srv://")
@@ -27,12 +27,7 @@ class LookupFailed(Exception):
 
 
 class Misspelt(Exception):
-    """A setting is wrong: ``text`` says how, ``advice`` what to write."""
-
-    def __init__(self, text: str, advice: str) -> None:
-        super().__init__(f"{text} {advice}")
-        self.text = text
-        self.advice = advice
+    """A setting is wrong. The first argument says how, and the second what to write."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,8 +45,7 @@ class Addresses:
             infos = socket.getaddrinfo(self.name, self.port, family, socket.SOCK_STREAM)
         except OSError as error:
             raise LookupFailed(f"{self.name} was not found: {error.strerror or error}") from error
-        hosts = {str(info[4][0]) for info in infos}
-        return frozenset(f"[{host}]:{self.port}" if self.version == 6 else f"{host}:{self.port}" for host in hosts)
+        return frozenset(with_port(str(info[4][0]), self.port) for info in infos)
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,7 +175,7 @@ def _addresses(url: str, place: str, node: str, example: str) -> Addresses:
             f"Write {example.split()[1]} (SRV records contain names), or an IP address as node, if it stays the "
             "same.",
         )
-    text = f"[{own}]:{port}" if own.version == 6 else f"{own}:{port}"
+    text = with_port(str(own), port)
     if own_port != port or node != text:
         raise Misspelt(
             f'is {url!r}, and "node" is {node!r}: all members must use the port {port}, and their addresses must be '

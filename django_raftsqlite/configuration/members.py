@@ -78,7 +78,7 @@ def read_discovery(given: Given, tls: bool) -> Discovery | None:
     try:
         return parse_discovery(option, given.option(option), given.option("node"), tls=tls)
     except Misspelt as error:
-        given.problem("E003", option, error.text, error.advice)
+        given.problem("E003", option, *error.args)
         return None
 
 

@@ -91,29 +91,23 @@ class Secrets:
     def _fault(self, where: str, text: str, advice: str = _HOW) -> None:
         self._given.problem("E004", f'["OPTIONS"]["secret"]{where}', text, advice)
 
-    def _take(self, where: str, value: object) -> None:
-        source = ""
+    def _take(self, where: str, value: object, source: str = "") -> None:
         if isinstance(value, Mapping):
-            named = self._read(where, value)
-            if named is None:
-                return
-            (key,) = value
-            where = f'{where}["{key}"]'
-            source, value = named
-        if not isinstance(value, str):
+            self._read(where, value)
+        elif not isinstance(value, str):
             self._fault(where, f"is {kind(value)}.")
         elif len(value) < SECRET_MINIMUM:
             self._fault(where, f"{source}has {len(value)} characters; at least {SECRET_MINIMUM} are needed.")
         else:
             self.found.append(value)
 
-    def _read(self, where: str, value: Mapping[object, object]) -> tuple[str, str] | None:
-        """Return where the secret is, in words for a message, and the secret."""
+    def _read(self, where: str, value: Mapping[object, object]) -> None:
+        """Take the secret from the file or the variable that ``value`` names."""
         keys = list(value)
         if len(keys) != 1 or keys[0] not in _SOURCES:
             guess = suggest(str(keys[0]), _SOURCES) if len(keys) == 1 else ""
             self._fault(where, f'is a dictionary that must have exactly one key, "file" or "env".{guess}')
-            return None
+            return
         key, name = str(keys[0]), value[keys[0]]
         where = f'{where}["{key}"]'
         if key == "env":
@@ -122,11 +116,11 @@ class Secrets:
             elif name not in os.environ:
                 self._fault(where, f"is {name!r}, and there is no such variable.", "Set it for every process.")
             else:
-                return f"is {name!r}, which ", os.environ[name].strip()
-            return None
+                self._take(where, os.environ[name].strip(), f"is {name!r}, which ")
+            return
         if not isinstance(name, str | os.PathLike) or not os.fspath(name):
             self._fault(where, f"is {kind(name)}.", "Write the path of a file that contains only the secret.")
-            return None
+            return
         path = Path(name).absolute()
         self.files.append(path)
         try:
@@ -134,7 +128,8 @@ class Secrets:
                 data = file.read(SECRET_LARGEST + 1)
             if len(data) > SECRET_LARGEST:
                 raise ValueError(f"it is larger than {SECRET_LARGEST} bytes")
-            return f"is {str(path)!r}, which ", files.text_of(data).strip()
+            self._take(where, files.text_of(data).strip(), f"is {str(path)!r}, which ")
+            return
         except UnicodeError:
             reason = "it is not text in UTF-8"  # the error's own text quotes the file
         except OSError as error:
@@ -147,7 +142,6 @@ class Secrets:
             f"is {str(path)!r}, which this user (uid {os.getuid()}) cannot read: {reason}.",
             "Name a file that contains only the secret, and that this user may read.",
         )
-        return None
 
 
 def _read_tls(given: Given, value: object) -> TLSFiles | None:
