@@ -224,9 +224,6 @@ class _CountingReader(io.BufferedIOBase):
     def seek(self, offset: int, whence: int = 0, /) -> int:
         return self._file.seek(offset, whence)
 
-    def tell(self) -> int:
-        return self._file.tell()
-
     def read(self, size: int | None = -1, /) -> bytes:
         data = self._file.read(-1 if size is None else size)
         # Some clients read twice: for the hash, and to send it.

@@ -214,13 +214,12 @@ def _fetch_base(
     while True:
         try:
             fetch_backup(kept.place, base, progress, path, kept.key)
+            return base
         except DamagedBackup as error:
             if not earlier:
                 raise
             base = earlier.pop()
             (on_damage or progress.say)(f"Warning: {error}. Going on from {base.file} and the archive.")
-        else:
-            return base
 
 
 def _check_later(kept: Kept, name: str, later: Iterable[str], time: datetime) -> None:

@@ -15,7 +15,6 @@ import signal
 import sys
 import threading
 import time
-from types import FrameType
 
 GRACE_SECONDS = 5.0
 
@@ -24,7 +23,7 @@ def main(arguments: list[str]) -> None:
     """Run ``script.py ...`` or ``-m module ...`` as ``__main__``, with its own ``sys.argv`` and ``sys.path[0]``."""
     # A shell that started the parent in the background had SIGINT ignored, which children inherit.
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    signal.signal(signal.SIGTERM, _exit)
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
     threading.Thread(target=_watch_parent, name="guard", daemon=True).start()
     if arguments[0] == "-m":
         sys.argv = arguments[1:]
@@ -34,10 +33,6 @@ def main(arguments: list[str]) -> None:
         sys.argv = arguments
         sys.path[0] = os.path.dirname(os.path.abspath(arguments[0]))  # noqa: PTH100, PTH120
         runpy.run_path(arguments[0], run_name="__main__")
-
-
-def _exit(_number: int, _frame: FrameType | None) -> None:
-    sys.exit(0)
 
 
 def _watch_parent() -> None:

@@ -268,8 +268,7 @@ def _protocol(told: ProtocolStatus) -> str:
 
 
 def _trouble(member: MemberStatus) -> str:
-    trouble = next((f", {name}" for name in ("suspect", "stuck") if member.get(name)), None)
-    return _shy(member) if trouble is None else trouble
+    return next((f", {name}" for name in ("suspect", "stuck") if member.get(name)), _shy(member))
 
 
 def _shy(told: HostStatus | MemberStatus) -> str:

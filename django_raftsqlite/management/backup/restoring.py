@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import ExitStack, closing, suppress
-from datetime import datetime
 from functools import partial
 from typing import NamedTuple
 
@@ -189,7 +188,10 @@ def _restore_uploads(context: Context, step: Step, state: State) -> set[str]:
     for storage in _storages(context, step.states, state):
         files = context.of(storage.database)
         if context.options["database"] is not None:
-            context.inform(_names_hint(files.alias, state.moment))
+            context.inform(
+                f"The files in {files.alias} were left out, so a row may refer to a deleted or different file. To "
+                f"restore the files: manage.py raft files restore --to {written(state.moment)}"
+            )
         elif step.target == NEWEST:
             try:
                 uploads.check_names(context, storage, state.moment)
@@ -206,10 +208,3 @@ def _storages(context: Context, states: States, state: State) -> list[GroupStora
     owner = states.owner
     same = is_site_wide(context) or (not owner.empty and state.base in owner.restorable(states.manifests))
     return uploads.storages_of(states.cluster.alias) if same else []
-
-
-def _names_hint(files: str, moment: datetime) -> str:
-    return (
-        f"The files in {files} were left out, so a row may refer to a deleted or different file. To restore "
-        f"the files: manage.py raft files restore --to {written(moment)}"
-    )

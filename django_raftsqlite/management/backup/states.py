@@ -25,7 +25,6 @@ from ...common.encryption import UnusableKey
 from ...common.properties import cached_property
 from ...common.wording import seconds
 from ...node.registry import hosted_status, open_node
-from ...node.status_types import NodeStatus
 from ..context import Context
 from .backups import owner_for, progress_for
 from .scope import archive_beside, key_for, source
@@ -210,7 +209,10 @@ class States:
         Return whether a running node has confirmed that the archive lacks none.
         """
         config = self.cluster.config
-        if kept.current is None or (status := self._status()) is None:
+        if kept.current is None:
+            return False
+        status = hosted_status(config) if self.for_file else open_node(config).status()  # a file starts no node
+        if status is None:
             return False
         log, wanted = kept.log_of(kept.current), status["commit_index"]
 
@@ -235,10 +237,6 @@ class States:
     def _to_index(self) -> str:
         """The option for advice. Without ``--database``, a log index would count in the log of ``default``."""
         return ("" if self.cluster.alias == DEFAULT_DB_ALIAS else f"--database {self.cluster.alias} ") + "--to-index"
-
-    def _status(self) -> NodeStatus | None:
-        """Return the node's status. No node is started for a file, so this may be None. Raises the node's errors."""
-        return hosted_status(self.cluster.config) if self.for_file else open_node(self.cluster.config).status()
 
     def _fetch_backup(self, manifest: Manifest, path: Path) -> State:
         try:

@@ -59,19 +59,6 @@ def issue_certificate(folder: Path, hosts: list[str], days: int, out: Path) -> s
     return f"{out / stem}.pem and {out / stem}.key go to the member on {' alias '.join(names)}, and nowhere else."
 
 
-_USAGES = (
-    "digital_signature",
-    "content_commitment",
-    "key_encipherment",
-    "data_encipherment",
-    "key_agreement",
-    "key_cert_sign",
-    "crl_sign",
-    "encipher_only",
-    "decipher_only",
-)
-
-
 def _host(text: str) -> str:
     """Return a host as a certificate names it. A port is not part of it, and dropped."""
     with suppress(ValueError):
@@ -106,11 +93,17 @@ def _make_pair(
     key = ec.generate_private_key(ec.SECP256R1())
     authority, signer = issuer or (None, key)
     is_ca = authority is None
-    usage = dict.fromkeys(_USAGES, False) | {
-        "key_cert_sign": is_ca,
-        "crl_sign": is_ca,
-        "digital_signature": not is_ca,
-    }
+    usage = x509.KeyUsage(
+        digital_signature=not is_ca,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        key_cert_sign=is_ca,
+        crl_sign=is_ca,
+        encipher_only=False,
+        decipher_only=False,
+    )
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
     now = datetime.datetime.now(datetime.UTC)
     until = now + datetime.timedelta(days=days)
@@ -130,7 +123,7 @@ def _make_pair(
         # The authority's own key id: two authorities of one name are told apart by it while one replaces the other.
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False)
         .add_extension(x509.BasicConstraints(ca=is_ca, path_length=0 if is_ca else None), critical=True)
-        .add_extension(x509.KeyUsage(**usage), critical=True)
+        .add_extension(usage, critical=True)
     )
     if not is_ca:  # A member is dialled by some of the others, and dials the rest.
         purposes = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]

@@ -117,7 +117,7 @@ class Child:
         """Kill the child's process group."""
         self.stopping = True
         if self.ended() is None:
-            self._kill_group()
+            _send(-self.pid, signal.SIGKILL)
 
     def close(self) -> None:
         """Close the pipes of a child that has ended."""
@@ -125,9 +125,6 @@ class Child:
         for pipe in (self.output, self._process.stdin):
             if pipe is not None:
                 pipe.close()
-
-    def _kill_group(self) -> None:
-        _send(-self.pid, signal.SIGKILL)
 
 
 class ServiceChild(Child):
@@ -243,7 +240,7 @@ class ServiceChild(Child):
 
     def close(self) -> None:
         """Kill the child's remaining processes, such as a web server's workers, which would keep the port."""
-        self._kill_group()
+        _send(-self.pid, signal.SIGKILL)
         self._close_listeners()
         self._watchdog.kill()
         self._watchdog.communicate()

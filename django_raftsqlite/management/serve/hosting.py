@@ -13,7 +13,6 @@ from django.db import connections
 
 from ...checks.settings import wrong_offset
 from ...common.clock import monotonic
-from ...configuration import configure
 from ...configuration.following import followed_by
 from ...exceptions import OperationalError
 from ...node.api import NodeConfig
@@ -53,7 +52,7 @@ def _close_early_nodes(wanted: Iterable[NodeConfig]) -> None:
     kept = [find_node(config) for config in wanted]
     for alias in all_aliases():
         try:
-            node = find_node(configure(alias, connections.settings[alias]).node)
+            node = find_node(configuration_of(alias).node)
         except ImproperlyConfigured:
             continue
         if node is None:
@@ -67,7 +66,7 @@ def _close_early_nodes(wanted: Iterable[NodeConfig]) -> None:
 class Hosting(AbstractContextManager["Hosting"]):
     """The nodes of ``aliases``, hosted here even if ``OPTIONS["host"]`` keeps other processes from hosting.
 
-    Call :meth:`check` every :data:`POLL_SECONDS` seconds, and :meth:`close` it. ``report`` gets a line whenever
+    Call :meth:`check` every :data:`POLL_SECONDS` seconds, within its block. ``report`` gets a line whenever
     the state of a node changes. Nothing waits for a leader, since all members start this way. Belongs to one thread.
     Raises CommandError or ImproperlyConfigured for wrong settings.
     """
@@ -83,9 +82,6 @@ class Hosting(AbstractContextManager["Hosting"]):
         self._hosted = [
             _Hosted(alias, config, essential=followed_by(alias) not in aliases) for alias, config in configs.items()
         ]
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
 
     @property
     def summary(self) -> str:
@@ -108,8 +104,8 @@ class Hosting(AbstractContextManager["Hosting"]):
                 self._check(each)
         self._started = True
 
-    def close(self) -> None:
-        """Hand over leadership and stop hosting: the followers together, then the first groups. Idempotent."""
+    def __exit__(self, *_: object) -> None:
+        """Hand over leadership and stop hosting: the followers together, then the first groups."""
         for essential in (False, True):
             with ThreadPoolExecutor(thread_name_prefix="raftsqlite-closing") as pool:
                 closing = [pool.submit(each.node.close) for each in self._hosted if each.essential is essential]

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 import signal
+import sys
 from pathlib import Path
-from types import FrameType
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -63,7 +63,7 @@ def run(context: Context) -> None:
     except (UsersFault, OperationalError) as error:
         raise CommandError(str(error)) from error
     for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, _stop)
+        signal.signal(number, lambda *_: sys.exit())  # which the server's run() takes for the wish to end
     url = given or _default_url(host, _listening(server)[0][1], config.address)
     api.advertised = None if url is None else Advertised(url, given is not None)
     with advertising(config, url):
@@ -97,10 +97,6 @@ def _url(text: str) -> str:
     if not valid or any(each in url for each in "@?# \t\r\n"):
         raise CommandError(f"--advertise {text}: write a URL without a password, such as https://db1.example.com")
     return url
-
-
-def _stop(_number: int, _frame: FrameType | None) -> None:
-    raise SystemExit  # which the server's run() takes for the wish to end
 
 
 def _address(text: str, *, alone: bool) -> tuple[str, int]:

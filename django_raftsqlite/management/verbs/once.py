@@ -139,14 +139,12 @@ def _run_if_due(context: Context) -> int:
         _record(held, alias, name, this)
         status = runner.run(lock, options["command"])
         if status is None:
-            raise CommandError(
-                f"{name}: the lock was lost, so another machine may run the command again", returncode=1
-            )
+            raise CommandError(f"{name}: the lock was lost, so another machine may run the command again")
         if not (runner.stopped and status):  # a run that a shutdown cut short is unfinished, as after a crash
             _record(held, alias, name, this._replace(ended=time.time(), status=status))
         return status
     except LockLost as error:
-        raise CommandError(str(error), returncode=1) from error
+        raise CommandError(str(error)) from error
     finally:
         lock.release()
 
@@ -182,5 +180,5 @@ def _record(held: Held, alias: str, name: str, run: Run) -> None:
             return
         except (CommitOutcomeUnknown, LeaseTimeout, TransactionConflict, Unavailable) as error:
             if monotonic() > give_up:
-                raise CommandError(f"{name}: the run could not be recorded: {error}", returncode=1) from error
+                raise CommandError(f"{name}: the run could not be recorded: {error}") from error
             time.sleep(PAUSE_SECONDS)
