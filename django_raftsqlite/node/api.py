@@ -335,7 +335,7 @@ class Ended(OperationalError):
 
 
 class _Session(Protocol):
-    """The methods that :class:`WriteSession` and :class:`BackendSession` share, which is all but COMMIT."""
+    """The methods that :class:`WriteSession` and :class:`BackendSession` share."""
 
     @property
     def base(self) -> Base:
@@ -348,13 +348,6 @@ class _Session(Protocol):
     @property
     def meets_locks(self) -> bool:
         """Whether other transactions may have row locks. The statements then get access sets."""
-
-    def execute(self, command: Command) -> Result:
-        """Run a read, a write or a SAVEPOINT command on the speculative connection.
-
-        Raises StatementError (the statement failed, and the transaction continues), Moved, LeaseLost, or
-        HostLost (the hosting process ended, and another session may be begun at once).
-        """
 
     def repeat(self, commands: Sequence[Command]) -> list[Result | StatementError]:
         """Run a transaction's earlier statements again, and return the result or error of each.
@@ -397,6 +390,13 @@ class WriteSession(_Session, Protocol):
     After Moved, the speculative connection holds nothing of the transaction, and :meth:`resume` begins again under
     the same lease.
     """
+
+    def execute(self, command: Command) -> Result:
+        """Run a read, a write or a SAVEPOINT command on the speculative connection.
+
+        Raises StatementError (the statement failed, and the transaction continues), Moved, LeaseLost, or
+        HostLost (the hosting process ended, and another session may be begun at once).
+        """
 
     def commit(
         self,
@@ -735,8 +735,7 @@ class Backend(Protocol):
 
     def reach(self, lineage: bytes, version: int, *, timeout: float) -> bool: ...
 
-    def wait_for_entry(self, index: int, *, timeout: float) -> int:
-        """Wait until an entry after ``index`` is applied or the timeout expires. Return the newest applied index."""
+    def wait_for_entry(self, index: int, *, timeout: float) -> int: ...
 
     def verify(self, *, timeout: float) -> str:
         """Have all members hash their content at one log index, and return once this node has begun.

@@ -405,9 +405,9 @@ class Calls:
         self._pass_barrier(barrier, wait, timeout)
         return page.key, began
 
-    def _require_health(self, *, may_be_stuck: bool) -> None:
+    def _require_health(self, what: str = "the leader was not asked", *, may_be_stuck: bool) -> None:
         if self.view.role == "failed":
-            raise self._unavailable("the leader was not asked")
+            raise self._unavailable(what)
         if self._file_health.suspect is not None:
             raise suspect_node(self._file_health.suspect)
         if (hindrance := self._applier.stuck) is not None and not may_be_stuck:
@@ -503,10 +503,7 @@ class Calls:
         self._order(item, self._open, "the backup was not recorded in the database")
 
     def snapshot(self, *, timeout: float) -> str:
-        if self.view.role == "failed":
-            raise self._unavailable("no snapshot was taken")
-        if self._file_health.suspect is not None:
-            raise suspect_node(self._file_health.suspect)
+        self._require_health("no snapshot was taken", may_be_stuck=True)
         answer: Latch[Truncation | Exception] = Latch()
         self._driver.call(self._maintenance.compaction.truncate, answer.set)
         result = answer.wait(self._deadline_clock.until(self._deadline_clock.now() + timeout))

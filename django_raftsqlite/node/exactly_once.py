@@ -91,9 +91,7 @@ class Origin:
             self._begin()
             return old if opened else None
 
-    def create(
-        self, encode: Callable[[RequestId, int], EncodedRequest], *, solo: bool, lease: bytes | None = None
-    ) -> Request:
+    def create(self, encode: Encode, *, solo: bool, lease: bytes | None = None) -> Request:
         """Number a new request, encode it with ``encode(id, low_water)``, and track it until :meth:`forget`.
 
         ``low_water`` is the number of the oldest unfinished request. Exceptions from ``encode`` propagate.
@@ -227,50 +225,37 @@ class RequestSender:
 
         A ``fenced`` request fails if its lock has expired, so no transaction may run on top of its changes.
         """
+        fenced = fenced or bool(self._fences)
         with tracing.span(tracing.COMMIT, self._config, autocommit=session is None and not access.owner):
-            return self._settle(
-                encode, deadline, session, lease, solo=solo, fenced=fenced or bool(self._fences), access=access
-            )
-
-    def _settle(
-        self,
-        encode: Encode,
-        deadline: float,
-        session: BackendSession | None,
-        lease: bytes | None,
-        *,
-        solo: bool,
-        fenced: bool,
-        access: Access,
-    ) -> Outcome:
-        timeout = left(deadline)
-        while True:
-            if session is None:
-                self.need_origin(deadline)
-                # Registering may have waited for a long statement, which must not use up the write's own timeout.
-                if monotonic() >= deadline:
-                    deadline = monotonic() + timeout
-            request = self.origin.create(encode, solo=solo, lease=lease if session is None else session.claim)
-            self.latest.request, request.access = request.id.to_bytes(), access
-            try:
-                if session is not None and (fenced or request.pieces) and not self._seal(session):
+            timeout = left(deadline)
+            while True:
+                if session is None:
+                    self.need_origin(deadline)
+                    # Registering may have waited for a long statement, which must not use up the write's own timeout.
+                    if monotonic() >= deadline:
+                        deadline = monotonic() + timeout
+                request = self.origin.create(encode, solo=solo, lease=lease if session is None else session.claim)
+                self.latest.request, request.access = request.id.to_bytes(), access
+                try:
+                    if session is not None and (fenced or request.pieces) and not self._seal(session):
+                        session = None
+                    if request.pieces:
+                        self._send_parts(request, timeout)
+                        deadline = monotonic() + timeout
+                    outcome = self._execute(request, deadline, session)
+                except OriginClosed:  # certainly not executed, so the request may get a new id
+                    self.origin.renew(request.id.origin)
+                    if access.number:
+                        why = "the cluster had forgotten its process, and has released its row locks"
+                        raise Conflict(why) from None
                     session = None
-                if request.pieces:
-                    self._send_parts(request, timeout)
-                    deadline = monotonic() + timeout
-                outcome = self._execute(request, deadline, session)
-            except OriginClosed:  # certainly not executed, so the request may get a new id
-                self.origin.renew(request.id.origin)
-                if access.number:
-                    raise Conflict("the cluster had forgotten its process, and has released its row locks") from None
-                session = None
-                continue
-            finally:
-                self.origin.forget(request)
-            if outcome.status is Status.REFUSED:
-                self.origin.renew(request.id.origin)
-            raise_unless_done(outcome)
-            return outcome
+                    continue
+                finally:
+                    self.origin.forget(request)
+                if outcome.status is Status.REFUSED:
+                    self.origin.renew(request.id.origin)
+                raise_unless_done(outcome)
+                return outcome
 
     def _seal(self, session: BackendSession) -> bool:
         """Make a session free SQLite's writer before anything is sent. Return False if the host is lost."""

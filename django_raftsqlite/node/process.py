@@ -236,7 +236,6 @@ class ProcessNode:
         return self._call(lambda backend, left: backend.reach(lineage, version, timeout=left), timeout)
 
     def wait_for_entry(self, index: int, *, timeout: float) -> int:
-        """Wait until an entry after ``index`` is applied or the timeout expires. Return the newest applied index."""
         return self._call(lambda backend, left: backend.wait_for_entry(index, timeout=left), timeout)
 
     def lock_rows(self, call: LockCall, patience: float, *, timeout: float) -> LockAnswer:
@@ -328,7 +327,6 @@ class ProcessNode:
         return self._call(lambda backend, _left: backend.figures(), self.config.timeout)
 
     def note(self, what: str, count: int = 1) -> None:
-        """Add ``count`` to this process's counter ``what``. The counts are sent to the host within seconds."""
         self._backends.note(what, count)
 
     def close(self) -> None:
@@ -363,18 +361,18 @@ class ProcessSession:
         self._request_sender = request_sender
         self._session = session
         self._pragmas = pragmas
+        self.claim = session.claim
         self.meets_locks = session.meets_locks
 
     @property
     def base(self) -> Base:
         return self._session.base
 
-    @property
-    def claim(self) -> bytes:
-        return self._session.claim
-
     def execute(self, command: Command) -> Result:
-        return self._session.execute(command)
+        (result,) = self.repeat([command])
+        if isinstance(result, StatementError):
+            raise result
+        return result
 
     def repeat(self, commands: Sequence[Command]) -> list[Result | StatementError]:
         return self._session.repeat(commands)

@@ -190,12 +190,12 @@ class Serving(NodePart):
             raise self.unavailable(NEW)
 
     def _await_complete_file(self, left: Callable[[], float]) -> None:
-        gate = self._read_gate
+        gate, note = self._read_gate, self.note
 
         def stands_still() -> bool:
-            return self._cannot_apply() or bool(gate.complete and self.applier.applying())
+            return self._cannot_apply() or bool(note.complete and self.applier.applying())
 
-        if gate.wait(lambda: 0.0 if stands_still() else left()) or (gate.complete and stands_still()):
+        if gate.wait(lambda: 0.0 if stands_still() else left()) or (note.complete and stands_still()):
             return
         raise self.unavailable(
             "this node cannot serve reads yet: the machine lost power, or its disk is a copy, so the node must first "

@@ -166,11 +166,6 @@ class GuestSession:
         if not self._serving and process is not None and process.alive and self._machine.host is self._host:
             self._machine.world.spawn(process, self._session.rollback, "drop")
 
-    def execute(self, statement: Any) -> Any:
-        result = self._call(lambda: self._session.execute(statement))
-        self._in_transaction = self._session.in_transaction
-        return result
-
     def repeat(self, statements: Any) -> Any:
         results = self._call(lambda: self._session.repeat(statements))
         self._in_transaction = self._session.in_transaction

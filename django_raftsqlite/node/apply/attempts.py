@@ -124,9 +124,7 @@ class Attempts:
 
 def last_attempt(folder: Path) -> ApplyAttempt | None:
     """Return the last request that the node in ``folder`` began to apply, or None if that is not recorded."""
-    with suppress(OSError):
-        data = (folder / NAME).read_bytes()[: _PRESENT.size]
-        if len(data) == _PRESENT.size:
-            _, index, position = _PRESENT.unpack(data)
-            return ApplyAttempt(index, position)
+    with suppress(OSError, struct.error):  # the file may be too short
+        _, index, position = _PRESENT.unpack_from((folder / NAME).read_bytes())
+        return ApplyAttempt(index, position)
     return None

@@ -36,11 +36,6 @@ class Running:
         self.stopped: str | None = None
         self._interrupted: float | None = None
 
-    @property
-    def seconds(self) -> float:
-        """The time for which the statement has run."""
-        return monotonic() - self._since
-
     def ignores_interrupt(self) -> bool:
         """Return whether the statement has kept running for more than a second after being interrupted.
 
@@ -54,7 +49,7 @@ class Running:
 
         ``wanted`` means that other writers are waiting for the write lease.
         """
-        seconds = self.seconds
+        seconds = monotonic() - self._since
         if seconds > _CHECK_AFTER_SECONDS and write_lock.gone():
             return "the process that ran it has ended"
         timeouts = write_lock.timer.timeouts

@@ -53,18 +53,9 @@ class LocalSession:
         self._seen: SeenChanges | None = None
         self._over = False
         self._in_transaction = True
+        self.claim = write_lock.claim
         self.meets_locks = write_lock.meets_locks
         self.base = self._enter()
-
-    @property
-    def claim(self) -> bytes:
-        return self._write_lock.claim
-
-    def execute(self, command: Command) -> Result:
-        (result,) = self.repeat([command])
-        if isinstance(result, StatementError):
-            raise result
-        return result
 
     def repeat(self, commands: Sequence[Command]) -> list[Result | StatementError]:
         if self._over:
@@ -81,7 +72,6 @@ class LocalSession:
         self._in_transaction = True
 
     def allow(self, timeouts: LockTimeouts) -> None:
-        """Replace the time limits for this transaction's statements."""
         self._write_lock.timer.stay(timeouts)
 
     def yield_lock(self) -> Urgency:

@@ -307,12 +307,6 @@ class AttachedSession:
         self.claim = claim
         self.meets_locks = meets_locks
 
-    def execute(self, command: Command) -> Result:
-        (result,) = self.repeat([command])
-        if isinstance(result, StatementError):
-            raise result
-        return result
-
     def repeat(self, commands: Sequence[Command]) -> list[Result | StatementError]:
         message = ["run", [*map(encode_command, commands)]]
         results, self.in_transaction = self._converse(message, None)

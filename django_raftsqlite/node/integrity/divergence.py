@@ -135,22 +135,20 @@ class Divergence(NodePart):
 
     def on_message(self, peer: str, message: DigestVote) -> None:
         index, view, suspect = int(message["index"]), self._raft.view, self._file_health.suspect is not None
+        mine = self._digests.get(index)
         match message["type"]:
             case "node.diverged_ask":
-                digest = self._digests.get(index)
-                if digest is not None and not suspect:
-                    self._raft.send(peer, DigestVote(type="node.diverged_answer", index=index, digest=digest))
+                if mine is not None and not suspect:
+                    self._raft.send(peer, DigestVote(type="node.diverged_answer", index=index, digest=mine))
             case "node.diverged_answer":
                 if self._vote is not None and self._vote.index == index:
                     self._vote.answers[peer] = bytes(message["digest"])
                     self._vote.requested = min(self._vote.requested, monotonic() - REQUEST_INTERVAL_SECONDS)
             case "node.diverged_accuse":
                 # Check the digest again: this node may have replaced its database since the leader sent the message.
-                mine = self._digests.get(index)
                 if peer == view.leader and mine is not None and mine != message["digest"]:
                     self._host.distrust(str(message["reason"]), index)
             case "node.diverged_undecided":
-                mine = self._digests.get(index)
                 if peer == view.leader and mine is not None and mine != message["digest"]:
                     self._differ(peer, index)
 

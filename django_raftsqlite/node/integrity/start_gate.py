@@ -56,11 +56,6 @@ class ReadGate:
         self._applied = applied
         self._index = inf
 
-    @property
-    def complete(self) -> bool:
-        """Whether the database file is known to have lost no writes, as it might have in a power failure."""
-        return self._note.complete
-
     def begin(
         self, address: str, driver: RaftDriver, start_barrier: Callable[[Callable[[int | None], None]], object]
     ) -> None:
@@ -69,7 +64,7 @@ class ReadGate:
         ``start_barrier`` starts a read barrier, and passes the commit index to the given callback.
         """
         alone = driver.view.members.voters == {address}
-        newest = driver.newest_payload if alone or not self.complete else 0
+        newest = driver.newest_payload if alone or not self._note.complete else 0
         self._lower(newest)
         if newest > self._applied.index:
             start_barrier(self._lower)
@@ -81,7 +76,7 @@ class ReadGate:
 
     def tick(self) -> None:
         """Once the database file has regained any lost writes, record that for the next start. Loop thread."""
-        if not self.complete and self._applied.index >= self._index:
+        if not self._note.complete and self._applied.index >= self._index:
             self._note.caught_up()
 
     def wait(self, left: Callable[[], float]) -> bool:

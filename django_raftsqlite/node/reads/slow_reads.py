@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from math import inf
+from statistics import median_high
 
 from ...common.clock import monotonic
 from ...common.timing import REPORT_INTERVAL_SECONDS
@@ -42,20 +43,15 @@ class SlowReads:
         if self._samples[-1][0] == -inf:
             return None
         oldest = monotonic() - SAMPLE_LIFE_SECONDS
-        return _median([seconds if ended > oldest else 0.0 for ended, seconds in self._samples])
+        return median_high([seconds if ended > oldest else 0.0 for ended, seconds in self._samples])
 
     def tick(self, others: Collection[str], reports: Mapping[str, MemberReport]) -> None:
         """Update ``slow`` from the recent reports of the other members."""
         waits = [wait for peer in others if (wait := _wait_in(reports.get(peer))) is not None]
-        limit = max(SLOW_SECONDS, SLOW_FACTOR * _median(waits or [inf]))
+        limit = max(SLOW_SECONDS, SLOW_FACTOR * median_high(waits or [inf]))
         if (self.usual_wait() or 0.0) <= limit:
             self._quick_at = monotonic()
         self.slow = monotonic() - self._quick_at > PERSIST_SECONDS
-
-
-def _median(values: list[float]) -> float:
-    """Return the middle value, or the higher of two."""
-    return sorted(values)[len(values) // 2]
 
 
 def _wait_in(report: MemberReport | None) -> float | None:

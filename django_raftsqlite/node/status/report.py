@@ -189,8 +189,7 @@ class Report:
         holder = self.leader.sequencer.holder
         if self.lease_queue.holder is not None or holder is None or holder.source == self.config.address:
             return self.lease_queue.who()
-        write_lock: str | None = self.member_reports.latest.get(holder.source, {}).get("turn")
-        return write_lock
+        return self.member_reports.latest.get(holder.source, {}).get("turn")
 
     def _queue(self) -> list[str]:
         """Describe the transactions that wait for the write lease: this node's and, on the leader, other nodes'."""

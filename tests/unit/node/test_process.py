@@ -47,9 +47,6 @@ class FakeSession:
         self.in_transaction = True
         self.rollbacks = 0
 
-    def execute(self, _statement: Statement, **_options: bool) -> Result:
-        raise NotImplementedError
-
     def repeat(self, _statements: Sequence[Statement]) -> list[Result | StatementError]:
         raise NotImplementedError
 
