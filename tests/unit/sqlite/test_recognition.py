@@ -88,7 +88,7 @@ def test_a_file_in_a_folder_of_another_user_is_loaded_unless_it_was_left_in_use(
         os.setuid(65534)
         target = Path(f"/tmp/recognition-{os.getpid()}.new")
         if killed:
-            with pytest.raises(UnfitFile, match="copy the database and its -wal file elsewhere"):
+            with pytest.raises(UnfitFile, match="Copy it elsewhere with its -wal or -journal file"):
                 prepare(folder / "old.sqlite3", target, LAYOUT, ())
             return
         prepare(folder / "old.sqlite3", target, LAYOUT, ())
