@@ -254,7 +254,7 @@ def graph() -> dict[str, set[str]]:
         for full in imported(path, types=False):
             name = full.removeprefix(f"{PACKAGE}.")
             name = name if name in known else name.rpartition(".")[0]
-            if name in known and name != module:
+            if name in known and name != module and full.startswith(f"{PACKAGE}."):
                 found[module].add(name)
     return found
 
