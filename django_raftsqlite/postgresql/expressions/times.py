@@ -52,12 +52,13 @@ def _arithmetic(node: Any, compiler: Any) -> Sql | None:
 
 
 @translates(CombinedExpression)
-def _other_arithmetic(node: Any, _compiler: Any) -> None:
+def _other_arithmetic(node: Any, compiler: Any) -> None:
     """Refuse what remains, since SQLite would compute with the first digits of a time or an IP address."""
     kinds = [type_of(each).kind for each in (node.lhs, node.rhs) if getattr(each, "value", 0) is not None]
     is_plain = type(node) is CombinedExpression and node.connector != "||" and len(kinds) > 1 and "text" not in kinds
     # Django and PostgreSQL reject a column of text. The type of a project's own SQL may only be a guess.
     if is_plain and {*kinds} & {"time", "inet", *MOMENTS} and not any(map(writes_own_sql, node.flatten())):
+        by_django(node, compiler)  # which may refuse an operand, such as a sum of dates
         raise refusal(f" {node.connector} ".join(kinds).replace("unknown", "text"), _CONVERT)
 
 
