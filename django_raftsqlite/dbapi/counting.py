@@ -18,10 +18,14 @@ class Inserted:
     __slots__ = ("_rowid", "seen")
 
     def __init__(self, rowid: int) -> None:
-        self._rowid = rowid
+        self._rowid: int | None = rowid
         self.seen = False
 
-    def observe(self) -> int:
+    def forget(self) -> None:
+        """Note that the row may get any other rowid, so that the application is told none."""
+        self._rowid = None
+
+    def observe(self) -> int | None:
         """Return the rowid for the application to read. From now on, a rerun that gives a different rowid fails."""
         self.seen = True
         return self._rowid
@@ -64,4 +68,4 @@ class Counting:
 
         The last rowid then counts as read by the application, so a revalidation may no longer change that rowid.
         """
-        return Counts(0 if self.inserted is None else self.inserted.observe(), self.changes, self.total)
+        return Counts((self.inserted and self.inserted.observe()) or 0, self.changes, self.total)

@@ -144,6 +144,7 @@ class AccessSet(NamedTuple):
     - ``digest`` is a hash of the changes of any other write.
     - ``unrepeatable`` says why the statement might give another result although its locks were held.
     - ``escalated`` means that the statement has locked tables only because nobody asked for its many rows.
+    - ``hides_rowid`` means that its table has a rowid beside the primary key, which no lock keeps free.
     """
 
     locks: Sequence[RowLock] = ()
@@ -155,6 +156,7 @@ class AccessSet(NamedTuple):
     digest: bytes = b""
     unrepeatable: str = ""
     escalated: bool = False
+    hides_rowid: bool = False
 
 
 @dataclass(slots=True)

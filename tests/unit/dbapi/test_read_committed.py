@@ -744,3 +744,45 @@ def test_an_insert_keeps_no_lock_on_an_id_that_another_row_has_taken_meanwhile(s
     site.begin(insert)
     site.rows("INSERT INTO part (n) VALUES (2)")
     assert site.begin().execute(f"SELECT id FROM part WHERE n = 2 {FOR_UPDATE_NOWAIT}").fetchall()
+
+
+HIDDEN = ["CREATE TABLE tag (name TEXT PRIMARY KEY)", "CREATE TABLE tag (name TEXT PRIMARY KEY ON CONFLICT ABORT)"]
+ROWID_OF_MINE = "SELECT rowid FROM tag WHERE name = 'mine'"
+
+
+@pytest.mark.parametrize("table", HIDDEN)
+@pytest.mark.parametrize("ask", [None, "SELECT last_insert_rowid()"])
+@pytest.mark.parametrize("rival", ["tag", "unrelated"])
+def test_a_hidden_rowid_that_was_read_is_kept_or_the_transaction_conflicts(site, table, ask, rival):
+    site.rows(table)
+    holder = site.begin()
+    cursor = holder.execute("INSERT INTO tag VALUES ('mine')")
+    (rowid,) = holder.execute(ask).fetchone() if ask else (cursor.lastrowid,)
+    holder.execute("INSERT INTO tag VALUES ('next')")
+    site.rows(f"INSERT INTO {rival} VALUES ('foreign')")
+    with pytest.raises(TransactionConflict, match="rowid|INSERT INTO") if rival == "tag" else nullcontext():
+        holder.commit()
+    assert site.rows(ROWID_OF_MINE) == ([] if rival == "tag" else [(rowid,)])
+
+
+@pytest.mark.parametrize("table", HIDDEN)
+def test_a_hidden_rowid_that_is_read_late_is_that_of_the_own_row(site, table):
+    site.rows(table)
+    holder = site.begin()
+    cursor = holder.execute("INSERT INTO tag VALUES ('mine')")
+    site.rows("INSERT INTO tag VALUES ('foreign')")
+    holder.execute(FIRST)
+    rowid = cursor.lastrowid
+    holder.commit()
+    assert site.rows(ROWID_OF_MINE) == [(rowid,)]
+
+
+@pytest.mark.parametrize("then", ["COMMIT", "INSERT INTO tag VALUES ('next')"])
+def test_a_hidden_rowid_that_nobody_has_read_causes_no_conflict_and_is_forgotten(site, then):
+    site.rows(HIDDEN[0])
+    holder = site.begin()
+    cursor = holder.execute("INSERT INTO tag VALUES ('mine')")
+    site.rows("INSERT INTO tag VALUES ('foreign')")
+    holder.execute(then)
+    holder.commit()
+    assert (cursor.lastrowid, site.rows(ROWID_OF_MINE)) == (None, [(2,)])
