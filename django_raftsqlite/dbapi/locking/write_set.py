@@ -256,7 +256,9 @@ class WriteSet:
                 elif not (result := execute(Replay([*filter(None, map(Write.encode, neighbours))]))).rowcount:
                     raise rolled_back("another writer has changed one of its rows")
                 elif inserted and not inserted.again(result.lastrowid or 0):
-                    raise rolled_back("another writer has taken a rowid that it had read; use the primary key instead")
+                    raise rolled_back(
+                        "another writer has taken a rowid that it had read; use the primary key instead"
+                    )
             except StatementError as error:
                 raise rolled_back(f"its writes failed when they were repeated ({error})") from error
             for write in neighbours:

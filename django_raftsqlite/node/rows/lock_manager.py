@@ -254,7 +254,7 @@ class LockManager:
         queues = self.queues
         for row in rows:
             writer: Holder | None = None
-            for waiter in list(self.queues.rows.get(row, ())):
+            for waiter in sorted(queues.rows.get(row, ()), key=_takes_a_lock):  # a probe need not wait for the others
                 lock, call = waiter.wanted, waiter.call
                 assert lock is not None and call is not None
                 if (writer and lock.mode & LOCKED) or self.table.blockers(lock, waiter):
@@ -464,3 +464,7 @@ class LockManager:
     def _drop_hint(self, name: str) -> None:
         if (hint := self.recovery.hinted.pop(name, None)) is not None:
             self._release(hint, 0)
+
+
+def _takes_a_lock(waiter: Holder) -> bool:
+    return waiter.wanted is None or waiter.wanted.mode != PROBE

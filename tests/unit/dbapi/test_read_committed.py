@@ -786,3 +786,12 @@ def test_a_hidden_rowid_that_nobody_has_read_causes_no_conflict_and_is_forgotten
     holder.execute(then)
     holder.commit()
     assert (cursor.lastrowid, site.rows(ROWID_OF_MINE)) == (None, [(2,)])
+
+
+def test_a_waiter_for_a_freed_unique_value_does_not_queue_behind_a_waiter_for_the_row(site):
+    site.rows("""INSERT INTO "Übung" (code, mail, live) VALUES ('old', 'ann', 1)""")
+    freeing = site.begin('UPDATE "Übung" SET mail = NULL')
+    writer = site.start(site.begin().execute, """UPDATE "Übung" SET n = 1 WHERE code = 'old'""")
+    waiter = site.start(site.begin().execute, """INSERT INTO "Übung" (code, mail, live) VALUES ('new', 'ANN', 1)""")
+    freeing.commit()
+    assert (writer.result().rowcount, waiter.result().rowcount) == (1, 1)
