@@ -158,9 +158,9 @@ class Postgresql(Database):
                     self._pipes[running].send("waited")
                 left = [name for name in (*waiting, client) if name not in reports]
                 waits = self._waits() if left else {}
-                if left and self._send_back(waits, left, sent_back):
+                while left and self._send_back(waits, left, sent_back):
                     waits = self._waits()
-                running = next((name for name in left if not waits[name]), None)
+                running = next((name for name in sorted(left, key=sent_back.__contains__) if not waits[name]), None)
                 if running is None and (circle := _deadlocked(waits)):
                     alone = {name for name in circle if not self.reports[name].in_transaction}
                     preferred = [name for name in victims if name in circle]
@@ -192,12 +192,22 @@ class Postgresql(Database):
         self._pipes[client].recv()
 
     def _send_back(self, waits: Mapping[str, list[str]], left: Sequence[str], sent_back: set[str]) -> bool:
-        """Take the woken statements that may be passed out of the first client's way. Return whether any were.
+        """Take the woken statements that may be passed out of the others' way. Return whether any were.
 
         Those that were ``sent_back`` have not begun again, so PostgreSQL would ignore their cancellation.
         """
-        woken = [name for name in waits[left[0]] if name in left and not waits[name] and name not in sent_back]
-        found = [name for name in woken if may_be_passed(self.reports[name].sql, self.imitations)]
+        found = [
+            name
+            for name in left
+            if not waits[name] and name not in sent_back
+            if any(
+                may_be_passed(
+                    self.reports[name].sql, self.reports[other].sql, self.imitations, first=other == left[0]
+                )
+                for other in left
+                if name in waits[other]
+            )
+        ]
         for name in found:
             self._restart(name, suspended=True)
             sent_back.add(name)

@@ -11,10 +11,15 @@ from functools import partial
 from itertools import chain, combinations, islice, permutations, product
 
 from .databases import Postgresql
-from .imitations import Imitation, fills_a_limit, locks_a_table
+from .imitations import Imitation, awaits_parents, fills_a_limit, locks_a_table
 from .schedules import Step, Trace, run_schedule
 
-_RESTARTS = {Imitation.FREES_UNMATCHED, Imitation.LOSES_ITS_PLACE, Imitation.TABLE_WAITER_IS_PASSED}
+_RESTARTS = {
+    Imitation.FREES_UNMATCHED,
+    Imitation.LOSES_ITS_PLACE,
+    Imitation.TABLE_WAITER_IS_PASSED,
+    Imitation.COMMIT_PASSES,
+}
 """The imitations that begin a waiting statement again, which only a client with CHECKS_ANEW can do."""
 
 
@@ -65,8 +70,11 @@ def _may_show(step: Step, imitation: Imitation) -> bool:
         and any(name not in step.reports and fills_a_limit(step.running[name]) for name in step.waiting),
         Imitation.TABLE_WAITER_IS_PASSED: any(name in step.reports for name in step.waiting)
         and any(locks_a_table(step.running[name]) for name in step.waiting),
-        Imitation.PARENTS_STAY_FREE: (step.client not in step.reports or bool(step.victims))
-        and sql.startswith(("COMMIT", 'INSERT INTO "oracle_line" ')),
+        Imitation.PARENTS_STAY_FREE: (step.client not in step.reports or bool(step.victims)) and awaits_parents(sql),
+        Imitation.COMMIT_PASSES: sum(
+            name in step.reports and awaits_parents(step.running[name]) for name in step.waiting
+        )
+        > 1,
         Imitation.DEADLOCK_ENDS_ALL: bool(step.victims),
         Imitation.AUTOCOMMIT_RETRIES: bool(step.waiting),
         Imitation.ORPHAN_FAILS_AT_ONCE: sql.startswith(

@@ -47,6 +47,7 @@ class Imitation(Enum):
     LOSES_ITS_PLACE = "frees those, and queues for them again"
     TABLE_WAITER_IS_PASSED = "Transactions that have other locks may pass it"
     PARENTS_STAY_FREE = "waits for one parent row, it keeps no other"
+    COMMIT_PASSES = "may pass those who wait to lock that row"
     DEADLOCK_ENDS_ALL = "whole transaction, even in a savepoint"
     AUTOCOMMIT_RETRIES = "Outside `atomic()`, the write is retried."
     ORPHAN_FAILS_AT_ONCE = "would orphan a locked row fails without waiting"
@@ -80,11 +81,20 @@ def locks_a_table(sql: str) -> bool:
     return sql.startswith("SELECT") and ("oracle_accountview" in sql or '"oracle_account" U0' in sql)
 
 
-def may_be_passed(sql: str, imitations: Collection[Imitation]) -> bool:
-    """Return whether a later waiter may get a row before this statement, which PostgreSQL's queue would prevent."""
-    return (Imitation.LOSES_ITS_PLACE in imitations and fills_a_limit(sql)) or (
-        Imitation.TABLE_WAITER_IS_PASSED in imitations and locks_a_table(sql)
-    )
+def awaits_parents(sql: str) -> bool:
+    """Return whether a statement may be a COMMIT, which can wait for the parents of its rows."""
+    return sql.startswith(("COMMIT", 'INSERT INTO "oracle_line" '))
+
+
+def may_be_passed(sql: str, later: str, imitations: Collection[Imitation], *, first: bool) -> bool:
+    """Return whether a ``later`` waiter may get a row before this statement, which PostgreSQL's queue would prevent.
+
+    ``first`` means that the later waiter is to win the race.
+    """
+    if locks_a_table(sql):
+        return Imitation.TABLE_WAITER_IS_PASSED in imitations and not locks_a_table(later)
+    is_passed = Imitation.COMMIT_PASSES in imitations and awaits_parents(later) and waits_for_found_rows(sql)
+    return first and (is_passed or (Imitation.LOSES_ITS_PLACE in imitations and fills_a_limit(sql)))
 
 
 class FoundRows:
