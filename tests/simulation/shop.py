@@ -269,7 +269,11 @@ class Shopper:
             amount = self._random.randint(0, next(iter(balances.values())))
             for (account, balance), change in zip(balances.items(), (-amount, amount), strict=True):
                 self._rows("UPDATE account SET balance = ? WHERE id = ?", balance + change, account)
-            self._client.check_money(dict(self._rows("SELECT id, balance FROM account")))
+            seen = dict(self._rows("SELECT id, balance FROM account"))
+            if self._simulation.faults.calm:
+                self._client.check_money(seen)
+        # A transaction whose node has stalled may learn only at COMMIT that others have had its rows.
+        self._client.check_money(seen)
 
     def _book(self) -> None:
         """Sell the next seat with the event's row as a mutex, or add an unnumbered seat without any lock."""

@@ -304,5 +304,10 @@ def test_a_transaction_whose_locked_parent_was_deleted_gets_a_conflict_and_no_in
     assert run(for_lock_manager(3127)).violation is None
 
 
-def test_the_write_leases_holder_learns_of_a_waiter_that_gets_the_last_freed_row():
-    assert run(for_lock_manager(1766)).violation is None
+@pytest.mark.parametrize("seed", [1766, 51283], ids=["a row", "all tables"])
+def test_the_write_leases_holder_learns_of_a_waiter_that_gets_the_last_freed_lock(seed):
+    assert run(for_lock_manager(seed)).violation is None
+
+
+def test_a_transaction_that_has_read_after_losing_its_locks_does_not_commit():
+    assert run(for_lock_manager(51374)).violation is None

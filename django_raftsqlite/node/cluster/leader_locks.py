@@ -98,7 +98,8 @@ class LeaderLocks:
             holder = self._sequencer.holder if answer.reply is Reply.DEFERRED else None
             if answer.floor and answer.floor >= self.manager.last_index:
                 self._raft.awaited_by(source)
-            sent = answer if holder is None else answer._replace(text=holder.who)
+            # Locks may have been granted since the answer was made, and so may the write lease.
+            sent = answer._replace(text=answer.text if holder is None else holder.who, is_idle=self.manager.is_idle)
             self._answer(source, RowsAnswer(type="node.rows_answer", owner=name, answer=sent))
         if self._leaving:
             self._send_hints()

@@ -227,10 +227,14 @@ class LockManager:
         holder.call, holder.answer = None, self._send(holder, reply, holder.number, **fields)
 
     def _send(self, holder: Holder, reply: Reply, number: int, **fields: Any) -> LockAnswer:
-        is_idle = self._knows_all and not (self.table.holders or self.queues.rows)  # a waiter is about to get its row
-        answer = LockAnswer(reply, number, self.term, is_idle=is_idle, **fields)
+        answer = LockAnswer(reply, number, self.term, **fields)
         self.answers.append((holder.source, holder.owner.name, answer))
         return answer
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether nobody has any lock."""
+        return self._knows_all and not self.table.holders
 
     # ---- waits
 
