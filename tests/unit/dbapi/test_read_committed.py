@@ -760,7 +760,7 @@ def test_a_hidden_rowid_that_was_read_is_kept_or_the_transaction_conflicts(site,
     (rowid,) = holder.execute(ask).fetchone() if ask else (cursor.lastrowid,)
     holder.execute("INSERT INTO tag VALUES ('next')")
     site.rows(f"INSERT INTO {rival} VALUES ('foreign')")
-    with pytest.raises(TransactionConflict, match="rowid|INSERT INTO") if rival == "tag" else nullcontext():
+    with pytest.raises(TransactionConflict, match=r"rowid|INSERT INTO") if rival == "tag" else nullcontext():
         holder.commit()
     assert site.rows(ROWID_OF_MINE) == ([] if rival == "tag" else [(rowid,)])
 
