@@ -5,6 +5,8 @@ SQLite's own counters are of no use here, because a Connection spreads its state
 
 from __future__ import annotations
 
+import warnings
+
 from ..sqlite.entry import Counts
 
 
@@ -12,20 +14,25 @@ class Inserted:
     """The rowid of an inserted row.
 
     A revalidation of the transaction may assign a different rowid, as long as the application has not read the first
-    one.
+    one. Nothing keeps one that ``may_change``.
     """
 
-    __slots__ = ("_rowid", "seen")
+    __slots__ = ("_may_change", "_rowid", "seen")
 
-    def __init__(self, rowid: int) -> None:
-        self._rowid: int | None = rowid
-        self.seen = False
+    def __init__(self, rowid: int, *, may_change: bool = False) -> None:
+        self._rowid, self._may_change, self.seen = rowid, may_change, False
 
-    def forget(self) -> None:
-        """Note that the row may get any other rowid, so that the application is told none."""
-        self._rowid = None
+    def warn_if_unsafe(self) -> None:
+        """Warn an application that asks for a rowid which the row may not keep."""
+        if self._may_change:
+            warnings.warn(
+                "at read committed, lastrowid and last_insert_rowid() can name another row, unless the table has an "
+                "INTEGER PRIMARY KEY: use the primary key, or INSERT ... RETURNING rowid",
+                RuntimeWarning,
+                stacklevel=3,
+            )
 
-    def observe(self) -> int | None:
+    def observe(self) -> int:
         """Return the rowid for the application to read. From now on, a rerun that gives a different rowid fails."""
         self.seen = True
         return self._rowid
@@ -63,9 +70,11 @@ class Counting:
         """Take over the counters of an earlier connection."""
         self.inserted, self.changes, self.total = Inserted(counts.rowid), counts.changes, counts.total
 
-    def counts(self) -> Counts:
+    def counts(self, *, warns: bool = False) -> Counts:
         """Return the current counters, for a statement that reads them.
 
         The last rowid then counts as read by the application, so a revalidation may no longer change that rowid.
         """
-        return Counts((self.inserted and self.inserted.observe()) or 0, self.changes, self.total)
+        if warns and self.inserted is not None:
+            self.inserted.warn_if_unsafe()
+        return Counts(0 if self.inserted is None else self.inserted.observe(), self.changes, self.total)

@@ -43,7 +43,10 @@ class Cursor:
     @property
     def lastrowid(self) -> int | None:
         """The rowid of the last row that :meth:`execute` inserted."""
-        return None if self._inserted is None else self._inserted.observe()
+        if self._inserted is None:
+            return None
+        self._inserted.warn_if_unsafe()
+        return self._inserted.observe()
 
     def expect_many_rows(self) -> None:
         """Make this cursor's SELECTs keep their rows out of memory even where that takes longer."""

@@ -218,7 +218,7 @@ class Executor:
         self, reader: Reader, sql: str, parameters: Any, classified: Classified, read: Read | None = None
     ) -> Answer:
         if classified.counting:
-            reader.connection.counters.continue_from(self.counting.counts())
+            reader.connection.counters.continue_from(self.counting.counts(warns="last_insert_rowid" in sql.lower()))
         self._is_busy = False  # a SQL function may run further statements
         answer = self.functions.select(reader, sql, parameters, read)
         self._is_busy = True
@@ -343,7 +343,7 @@ class Executor:
             transaction.record_unrepeatable(sql, f"needs its own connection ({why})")
         else:
             parameters = self._adapted(sql, parameters)
-            read = transaction.record(sql, parameters, self._counts(classified, writes=False))
+            read = transaction.record(sql, parameters, self._counts(sql, classified, writes=False))
         return self._run_on(reader, sql, parameters, classified, read)
 
     def _lock_unless_empty(
@@ -365,7 +365,7 @@ class Executor:
         elif not probe.rows:
             return probe
         again = Statement(
-            sql, self._adapted(sql, parameters), *moment(), counts=self._counts(classified, writes=False)
+            sql, self._adapted(sql, parameters), *moment(), counts=self._counts(sql, classified, writes=False)
         )
         try:
             transaction.write(self._pragmas, reason=sql, unless_empty=again)
@@ -444,7 +444,9 @@ class Executor:
                 continue
             if classified.keyword in DEFINING:
                 self._readers.forget_schema()
-            return self._written(result, classified, None if result.lastrowid is None else Inserted(result.lastrowid))
+            may_change = result.access_set is not None and result.access_set.hides_rowid
+            inserted = None if result.lastrowid is None else Inserted(result.lastrowid, may_change=may_change)
+            return self._written(result, classified, inserted)
 
     def _with_log_time(self, sql: str, classified: Classified, deadline: Deadline) -> str:
         """Replace `raftsqlite_time()` by the present log time, since a dry run has no log entry yet."""
@@ -476,7 +478,7 @@ class Executor:
             if not self._catch_up_after(error.__cause__, sql):
                 raise
             bound = bind(self._readers.current(), sql, parameters)
-        statement = Statement(sql, bound, *moment(), counts=self._counts(classified, writes=True))
+        statement = Statement(sql, bound, *moment(), counts=self._counts(sql, classified, writes=True))
         solo = classified.solo or not pragmas.get("foreign_keys", 1)
         submit = partial(
             self._node.submit,
@@ -545,7 +547,7 @@ class Executor:
         result.lastrowid = transaction.inserted.observe() if transaction.inserted else None  # after any rerun
         return result
 
-    def _counts(self, classified: Classified, *, writes: bool) -> Counts | None:
+    def _counts(self, sql: str, classified: Classified, *, writes: bool) -> Counts | None:
         """Return the counters behind ``last_insert_rowid()`` and ``changes()``, to be sent with a statement.
 
         Return None if neither the statement nor the schema uses the counters. Also return None for a write if the
@@ -555,7 +557,7 @@ class Executor:
             return None
         if writes and read_protocol(self._readers.current().connection) < COUNTS_SINCE:
             return None
-        return self.counting.counts()
+        return self.counting.counts(warns="last_insert_rowid" in sql.lower())
 
     def _written(self, result: Result, classified: Classified, inserted: Inserted | None) -> Answer:
         answer = _answer(result)
@@ -721,7 +723,7 @@ class Executor:
         undone: bool = True,
     ) -> Result:
         adapted = self._adapted(sql, parameters)
-        counts = self._counts(classified, writes=writes)
+        counts = self._counts(sql, classified, writes=writes)
         try:
             return transaction.execute(
                 sql, adapted, writes=writes, undone=undone, counts=counts, nowait=classified.nowait

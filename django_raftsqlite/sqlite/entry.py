@@ -144,7 +144,7 @@ class AccessSet(NamedTuple):
     - ``digest`` is a hash of the changes of any other write.
     - ``unrepeatable`` says why the statement might give another result although its locks were held.
     - ``escalated`` means that the statement has locked tables only because nobody asked for its many rows.
-    - ``hides_rowid`` means that its table has a rowid beside the primary key, which no lock keeps free.
+    - ``hides_rowid`` means that its table has a rowid beside the primary key, which a replay may choose anew.
     """
 
     locks: Sequence[RowLock] = ()

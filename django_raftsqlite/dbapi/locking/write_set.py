@@ -53,7 +53,7 @@ class Write:
 
     - ``statement`` repeats a write that has no pinned form, and ``encoded`` has the statements of a row-local one.
     - ``ran`` is the original statement, while that is what the speculative connection has run. ``ids`` are those that
-      it got there. ``inserted`` is its new rowid, while a replay must compare it because no lock covers it.
+      it got there. ``inserted`` is its new rowid, which a replay compares if no lock covers it (a virtual table).
     - ``renewed`` is the access set of a large statement's run that recorded all rows.
     - ``lock_mark`` is the point in the locks' journal to which a rollback of this write returns.
     - ``before`` has the committed hash of each row in the access set, once that has been read.
@@ -108,7 +108,6 @@ class WriteSet:
         self.may_violate_foreign_keys = False
         self._tables: dict[str, tuple[int, TableKeys]] = {}  # with the hash of each one's definition
         self._highest_ids: dict[str, int] = {}
-        self._inserting: Write | None = None  # the last row-local write with a hidden rowid
         self._first: tuple[int, bytes, int] | None = None  # the log index, lineage and schema at the first write
 
     def locks(self) -> Iterator[RowLock]:
@@ -124,24 +123,6 @@ class WriteSet:
     def unrepeatable(self) -> str:
         """The reason why a replay might give other results although the locks were held, or ""."""
         return next((each.access_set.unrepeatable for each in self.dependent if each.access_set.unrepeatable), "")
-
-    @property
-    def needs_replay(self) -> bool:
-        """Whether a write may have another result on the newest state, so that COMMIT needs the write lease."""
-        return bool(self.dependent) or any(write.inserted for write in self.writes)
-
-    def follow_rowid(self, write: Write, inserted: Inserted) -> None:
-        """Make each replay compare the rowid of a new write, if that is hidden or in a virtual table."""
-        self.forget_rowid()
-        access_set = write.access_set
-        if access_set.hides_rowid or not (access_set.locks or access_set.is_row_local):
-            write.inserted, self._inserting = inserted, write if access_set.is_row_local else None
-
-    def forget_rowid(self) -> None:
-        """Stop comparing the last hidden rowid, unless the application has read it."""
-        if (write := self._inserting) is not None and write.inserted is not None and not write.inserted.seen:
-            write.inserted.forget()
-            write.inserted = None
 
     def add(self, write: Write) -> None:
         """Append a write."""
@@ -246,19 +227,15 @@ class WriteSet:
 
         If the run ``renews`` access sets, each statement that has locked whole tables keeps the new one.
         """
-        for (is_row_local, inserted), group in groupby(writes, lambda w: (w.access_set.is_row_local, w.inserted)):
+        for is_row_local, group in groupby(writes, lambda write: write.access_set.is_row_local):
             neighbours = list(group)
             try:
                 if not is_row_local:
                     for write in neighbours:
                         found = _repeat(execute, write, is_same_state=is_same_state)
                         write.renewed = found if renews and write.access_set.escalated else None
-                elif not (result := execute(Replay([*filter(None, map(Write.encode, neighbours))]))).rowcount:
+                elif not execute(Replay([*filter(None, map(Write.encode, neighbours))])).rowcount:
                     raise rolled_back("another writer has changed one of its rows")
-                elif inserted and not inserted.again(result.lastrowid or 0):
-                    raise rolled_back(
-                        "another writer has taken a rowid that it had read; use the primary key instead"
-                    )
             except StatementError as error:
                 raise rolled_back(f"its writes failed when they were repeated ({error})") from error
             for write in neighbours:
@@ -307,14 +284,14 @@ def _repeat(execute: Callable[[Statement], Result], write: Write, *, is_same_sta
     result = execute(statement)
     found = result.access_set or AccessSet()
     has_same_rows = is_same_state or found.digest == write.access_set.digest
-    has_same_rowid = not write.inserted or write.inserted.again(result.lastrowid or 0)
+    has_same_rowid = write.access_set.locks or not write.inserted or write.inserted.again(result.lastrowid)
     if result_digest(0, result) != statement.expect or not (has_same_rows and has_same_rowid):
         raise rolled_back(f"one of its statements would now give a different result: {shortened(statement.sql)!r}")
     return found
 
 
 def _can_merge(write: Write) -> bool:
-    return write.access_set.is_row_local and not write.inserted and bool(write.access_set.pinned or not write.encoded)
+    return write.access_set.is_row_local and (write.access_set.pinned is not None or not write.encoded)
 
 
 def _is_checked(write: Write) -> bool:

@@ -209,9 +209,8 @@ class ReadCommittedTransaction(Transaction):
                 self._recover(cause)
         if isinstance(run.outcome, Result) and (writes or run.needed):
             write.undone = undone
-            if run.outcome.lastrowid is not None:
-                self.inserted = Inserted(run.outcome.lastrowid)
-                self._write_set.follow_rowid(write, self.inserted)
+            if (rowid := run.outcome.lastrowid) is not None:
+                write.inserted = self.inserted = Inserted(rowid, may_change=write.access_set.hides_rowid)
             self._write_set.add(write)
             self.activity.add_work(max(len(run.needed), run.outcome.rowcount))
         run.finish()
@@ -371,12 +370,11 @@ class ReadCommittedTransaction(Transaction):
     def _commit(self) -> None:
         locks = self._locks
         self._enter()
-        self._write_set.forget_rowid()
         if self.session is not None and self._yields_before_commit():
             self._yield_if_certain()
         for attempt in count():
             self._check_deadline(attempt)
-            runner = self._choose_runner(under_lease=self._write_set.needs_replay)
+            runner = self._choose_runner(under_lease=bool(self._write_set.dependent))
             try:
                 runner.commit(self._fences)
             except RowLocked as blocked:

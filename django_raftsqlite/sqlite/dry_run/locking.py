@@ -51,7 +51,7 @@ def replay(connection: SQLiteConnection, command: Replay, prepare: Callable[[str
     finally:
         clock.leave()
         raise_dropped()
-    return Result(lastrowid=connection.counters.inserted())
+    return Result()
 
 
 def with_new_ids(
@@ -124,8 +124,7 @@ class Locking:
         if _may_have_skipped_rows(statement.sql, touched.target, result.rowcount):
             colliding = self._colliding(statement, set(locks))
             locks, found = [*colliding.locks, *locks], colliding.found or found
-        hides_rowid = touched.target is not None and touched.target.has_rowid and not touched.target.is_named_by_rowid
-        result.access_set = AccessSet(locks, list(touched.references()), found=found, hides_rowid=hides_rowid)
+        result.access_set = AccessSet(locks, list(touched.references()), found=found)
         if self._takes_locks:
             most = self._connection.limit(apsw.SQLITE_LIMIT_VARIABLE_NUMBER)
             result.access_set = access_set(

@@ -5,6 +5,7 @@ Unlike the original, such a statement is not affected by what others commit late
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 
 from ..entry import AccessSet, Pinned, SQLiteValue
@@ -12,6 +13,8 @@ from ..replay.write_sets import row_hash
 from ..sql.table_keys import TableKeys
 from ..text import quoted, replaces, traits
 from .touched_rows import TouchedRow, TouchedRows
+
+_ROWID = re.compile(r"\b(?:rowid|_rowid_|oid)\b", re.IGNORECASE)
 
 
 def access_set(
@@ -24,6 +27,8 @@ def access_set(
     """
     table = touched.target
     rows = [row for row in touched.rows if not row.indirect]
+    if table is not None and table.hides_rowid:
+        locked = locked._replace(hides_rowid=True)
     if touched.notices and table is not None and len(touched.notices) == rowcount:
         return locked._replace(pinned=_pinned_insert(table, touched.notices, table.columns[1:]), is_row_local=True)
     if table is not None and not touched.wrote and not rowcount:
@@ -65,6 +70,9 @@ def _why_not_pinned(touched: TouchedRows, rows: list[TouchedRow], rowcount: int)
         return "it wrote to a view or a virtual table"
     if table.has_triggers:
         return f"{table.name} has triggers"
+    names = _ROWID.findall(touched.sql) if table.hides_rowid and traits(touched.sql).insert else ()
+    if any(quoted(name.lower()) not in table.columns for name in names):
+        return f"it names the rowid of {table.name}"
     if touched.tables:
         return f"one statement's rows of {table.name} were too many, too large or not known"
     operations = {row.operation for row in rows}

@@ -99,6 +99,11 @@ class TableKeys:
         """Whether the key that names a row is its rowid, which SQLite can assign."""
         return self.automatic is not None or self.identity.expressions == ["_rowid_"]
 
+    @cached_property
+    def hides_rowid(self) -> bool:
+        """Whether the table has a rowid beside its primary key."""
+        return self.has_rowid and not self.is_named_by_rowid
+
     def identify(self, row: Sequence[Any]) -> Row:
         """Return the values that name a row."""
         return tuple([row[place] for place in self._identity_places])

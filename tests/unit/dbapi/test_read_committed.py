@@ -746,46 +746,42 @@ def test_an_insert_keeps_no_lock_on_an_id_that_another_row_has_taken_meanwhile(s
     assert site.begin().execute(f"SELECT id FROM part WHERE n = 2 {FOR_UPDATE_NOWAIT}").fetchall()
 
 
-HIDDEN = ["CREATE TABLE tag (name TEXT PRIMARY KEY)", "CREATE TABLE tag (name TEXT PRIMARY KEY ON CONFLICT ABORT)"]
 ROWID_OF_MINE = "SELECT rowid FROM tag WHERE name = 'mine'"
 
 
-@pytest.mark.parametrize("table", HIDDEN)
-@pytest.mark.parametrize("ask", [None, "SELECT last_insert_rowid()"])
-@pytest.mark.parametrize("rival", ["tag", "unrelated"])
-def test_a_hidden_rowid_that_was_read_is_kept_or_the_transaction_conflicts(site, table, ask, rival):
-    site.rows(table)
+@pytest.mark.parametrize("is_rival", [False, True])
+def test_a_returned_rowid_beside_the_primary_key_is_kept_or_the_transaction_conflicts(site, is_rival):
+    site.rows("CREATE TABLE tag (name TEXT PRIMARY KEY)")
     holder = site.begin()
-    cursor = holder.execute("INSERT INTO tag VALUES ('mine')")
-    (rowid,) = holder.execute(ask).fetchone() if ask else (cursor.lastrowid,)
-    holder.execute("INSERT INTO tag VALUES ('next')")
-    site.rows(f"INSERT INTO {rival} VALUES ('foreign')")
-    with pytest.raises(TransactionConflict, match=r"rowid|INSERT INTO") if rival == "tag" else nullcontext():
+    returned = holder.execute("INSERT INTO tag VALUES ('mine') RETURNING rowid").fetchall()
+    with pytest.raises(TransactionConflict) if is_rival else nullcontext():
+        site.rows(f"INSERT INTO {'tag' if is_rival else 'unrelated'} VALUES ('foreign')")
         holder.commit()
-    assert site.rows(ROWID_OF_MINE) == ([] if rival == "tag" else [(rowid,)])
+    assert site.rows(ROWID_OF_MINE) == ([] if is_rival else returned)
 
 
-@pytest.mark.parametrize("table", HIDDEN)
-def test_a_hidden_rowid_that_is_read_late_is_that_of_the_own_row(site, table):
-    site.rows(table)
+@pytest.mark.parametrize("name", ["rowid", "_ROWID_", "oid"])
+def test_a_given_rowid_beside_the_primary_key_is_stored(site, name):
+    site.rows("CREATE TABLE tag (name TEXT PRIMARY KEY)")
+    site.begin(f"INSERT INTO tag ({name}, name) VALUES (7, 'mine')").commit()
+    assert site.rows(ROWID_OF_MINE) == [(7,)]
+
+
+@pytest.mark.parametrize("is_autocommit", [False, True])
+@pytest.mark.parametrize(
+    "ask", [None, "SELECT last_insert_rowid()", "INSERT INTO keyless VALUES (last_insert_rowid())"]
+)
+def test_asking_for_a_rowid_that_may_change_gives_a_warning(site, ask, is_autocommit):
+    site.plain.executescript("CREATE TABLE tag (name TEXT PRIMARY KEY); INSERT INTO tag VALUES ('locked')")
+    site.begin("DELETE FROM tag")
     holder = site.begin()
+    if is_autocommit:
+        holder.commit()
+    assert holder.execute("INSERT INTO item (n) VALUES (1)").lastrowid
     cursor = holder.execute("INSERT INTO tag VALUES ('mine')")
-    site.rows("INSERT INTO tag VALUES ('foreign')")
-    holder.execute(FIRST)
-    rowid = cursor.lastrowid
-    holder.commit()
-    assert site.rows(ROWID_OF_MINE) == [(rowid,)]
-
-
-@pytest.mark.parametrize("then", ["COMMIT", "INSERT INTO tag VALUES ('next')"])
-def test_a_hidden_rowid_that_nobody_has_read_causes_no_conflict_and_is_forgotten(site, then):
-    site.rows(HIDDEN[0])
-    holder = site.begin()
-    cursor = holder.execute("INSERT INTO tag VALUES ('mine')")
-    site.rows("INSERT INTO tag VALUES ('foreign')")
-    holder.execute(then)
-    holder.commit()
-    assert (cursor.lastrowid, site.rows(ROWID_OF_MINE)) == (None, [(2,)])
+    assert holder.execute("SELECT changes()").fetchall() == [(1,)]
+    with pytest.warns(RuntimeWarning, match="RETURNING rowid"):
+        assert holder.execute(ask) if ask else cursor.lastrowid
 
 
 def test_a_waiter_for_a_freed_unique_value_does_not_queue_behind_a_waiter_for_the_row(site):
