@@ -92,7 +92,7 @@ def may_be_passed(sql: str, later: str, imitations: Collection[Imitation], *, fi
     ``first`` means that the later waiter is to win the race.
     """
     if locks_a_table(sql):
-        return Imitation.TABLE_WAITER_IS_PASSED in imitations and not locks_a_table(later)
+        return Imitation.TABLE_WAITER_IS_PASSED in imitations and (first or not locks_a_table(later))
     is_passed = Imitation.COMMIT_PASSES in imitations and awaits_parents(later) and waits_for_found_rows(sql)
     return first and (is_passed or (Imitation.LOSES_ITS_PLACE in imitations and fills_a_limit(sql)))
 
