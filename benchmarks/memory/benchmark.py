@@ -85,7 +85,7 @@ def main() -> int:
         cluster = Cluster(Path(folder), options.nodes, module="benchmarks.memory.worker", timeout=60)
         try:
             cluster.start()
-            cluster[0].call("ballast", mebibytes=4)  # fills SQLite's page cache, which is no leak
+            cluster[0].call("ballast", mebibytes=16)  # fills SQLite's page cache, which is no leak
             sizes = soak(cluster, options.operations, trace=options.trace)
         finally:
             cluster.destroy()

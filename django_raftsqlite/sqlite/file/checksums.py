@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Iterator
-from itertools import groupby
+from itertools import groupby, islice
 from struct import Struct
 from typing import NamedTuple
 from zlib import crc32
@@ -90,6 +90,8 @@ class PageChecksums:
         """Take in the new frames. Call it after each commit, before a checkpoint can drop them. Raises OSError."""
         before, now, self._index = self._index, self.read_index(), None
         if before is not None and now.salts != before.salts:
+            for earlier in filter(None, (each[2] for each in islice(reversed(self._pages.values()), before.frames))):
+                earlier.clear()  # each page's last frame is written back
             before, self._written_back = before._replace(frames=0), self._serial
         if before is None or self._take(before.frames, now) != (now.commits - before.commits) % 2**32:
             self._sample()  # another program has checkpointed frames that were never seen here

@@ -112,3 +112,13 @@ def test_a_copy_with_one_other_byte_never_passes_for_the_same_file(replica, tmp_
         assert verdict(replica) is None and file.watch.unsure
     else:
         assert verdict(replica) == "overwritten" and file.watch.find_mismatch()
+
+
+def test_the_earlier_checksums_of_a_page_take_no_memory_once_the_wal_has_restarted(replica):
+    file = replica.machine.file
+    file.wal.write_back()
+    for _ in range(20):
+        replica.done(INSERT)
+    file.wal.write_back()
+    replica.done("CREATE TABLE other(x)")
+    assert max(len(earlier or ()) for _, _, earlier in file.watch.checksums._pages.values()) <= 1
