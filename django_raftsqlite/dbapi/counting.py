@@ -70,11 +70,11 @@ class Counting:
         """Take over the counters of an earlier connection."""
         self.inserted, self.changes, self.total = Inserted(counts.rowid), counts.changes, counts.total
 
-    def counts(self, *, warns: bool = False) -> Counts:
-        """Return the current counters, for a statement that reads them.
+    def counts(self, sql: str = "") -> Counts:
+        """Return the current counters, for the statement ``sql``, which reads them.
 
         The last rowid then counts as read by the application, so a revalidation may no longer change that rowid.
         """
-        if warns and self.inserted is not None:
+        if self.inserted is not None and "last_insert_rowid" in sql.lower():
             self.inserted.warn_if_unsafe()
         return Counts(0 if self.inserted is None else self.inserted.observe(), self.changes, self.total)

@@ -218,7 +218,7 @@ class Executor:
         self, reader: Reader, sql: str, parameters: Any, classified: Classified, read: Read | None = None
     ) -> Answer:
         if classified.counting:
-            reader.connection.counters.continue_from(self.counting.counts(warns="last_insert_rowid" in sql.lower()))
+            reader.connection.counters.continue_from(self.counting.counts(sql))
         self._is_busy = False  # a SQL function may run further statements
         answer = self.functions.select(reader, sql, parameters, read)
         self._is_busy = True
@@ -557,7 +557,7 @@ class Executor:
             return None
         if writes and read_protocol(self._readers.current().connection) < COUNTS_SINCE:
             return None
-        return self.counting.counts(warns="last_insert_rowid" in sql.lower())
+        return self.counting.counts(sql)
 
     def _written(self, result: Result, classified: Classified, inserted: Inserted | None) -> Answer:
         answer = _answer(result)
