@@ -216,11 +216,14 @@ def _value(value: object, declared: str, options: Options) -> object:
         return _time(value)
     if declared == "boolean" and isinstance(value, int):
         return value > 0
-    if isinstance(value, bytes):
-        if declared in {"", "text", "json"} or declared.startswith(_TEXTS):
-            return value.decode(errors="replace")
+    if not isinstance(value, bytes):
+        return value
+    if declared not in {"", "text", "json"} and not declared.startswith(_TEXTS):
         return list(value) if options.blob_array else base64.b64encode(value).decode()
-    return value
+    try:
+        return value.decode()
+    except UnicodeDecodeError:  # a client could not tell Base64 from text
+        return list(value)
 
 
 def _time(value: int | str) -> str:

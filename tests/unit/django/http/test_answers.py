@@ -111,6 +111,12 @@ def test_blobs_come_and_go_as_lists_and_as_text(client: Client) -> None:
     assert result["values"] == [[[1, 255]], [[1, 255]]]
 
 
+def test_a_blob_that_cannot_be_sent_as_text_keeps_its_bytes(client: Client) -> None:
+    client.execute("CREATE TABLE t(b BLOB, t TEXT)", "INSERT INTO t VALUES(x'61FF', x'C3')")
+    (result,) = client.post("/db/query", "SELECT substr(b, 1, 1), max(b), t FROM t").results
+    assert result["values"] == [["a", [97, 255], [195]]]
+
+
 @pytest.mark.parametrize(
     ("text", "seconds"), [("250ms", 0.25), ("1m30s", 90.0), ("1.5h", 5400.0), ("0", None), ("0s", None)]
 )
