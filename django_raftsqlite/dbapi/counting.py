@@ -8,6 +8,7 @@ from __future__ import annotations
 import warnings
 
 from ..sqlite.entry import Counts
+from .waiting.warning import caller
 
 
 class Inserted:
@@ -26,8 +27,8 @@ class Inserted:
         """Warn an application that asks for a rowid which the row may not keep."""
         if self._may_change:
             warnings.warn(
-                "at read committed, lastrowid and last_insert_rowid() can name another row, unless the table has an "
-                "INTEGER PRIMARY KEY: use the primary key, or INSERT ... RETURNING rowid",
+                f"{caller()}: at read committed, lastrowid and last_insert_rowid() can name another row, unless the "
+                "table has an INTEGER PRIMARY KEY. Use the primary key, or INSERT ... RETURNING rowid",
                 RuntimeWarning,
                 stacklevel=3,
             )

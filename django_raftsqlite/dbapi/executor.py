@@ -479,12 +479,11 @@ class Executor:
                 raise
             bound = bind(self._readers.current(), sql, parameters)
         statement = Statement(sql, bound, *moment(), counts=self._counts(sql, classified, writes=True))
-        solo = classified.solo or not pragmas.get("foreign_keys", 1)
         submit = partial(
             self._node.submit,
             statement,
             pragmas,
-            solo=solo,
+            solo=classified.solo or not pragmas.get("foreign_keys", 1),
             definitions=schema.definitions,
             fences=self.fences,
             access=Access(schema.table_locks(sql)),

@@ -780,7 +780,7 @@ def test_asking_for_a_rowid_that_may_change_gives_a_warning(site, ask, is_autoco
     assert holder.execute("INSERT INTO item (n) VALUES (1)").lastrowid
     cursor = holder.execute("INSERT INTO tag VALUES ('mine')")
     assert holder.execute("SELECT changes()").fetchall() == [(1,)]
-    with pytest.warns(RuntimeWarning, match="RETURNING rowid"):
+    with pytest.warns(RuntimeWarning, match=r"test_read_committed.py:\d+.*RETURNING rowid"):
         assert holder.execute(ask) if ask else cursor.lastrowid
 
 
