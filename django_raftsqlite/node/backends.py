@@ -247,7 +247,6 @@ class Backends:
             raise ownership.refusal(closed) from error
 
     def _host_or_attach(self, deadline: float) -> Backend:
-        problem = "no host was found"
         lock = self._prepare() if self._may_host() else None
         while True:
             try:
@@ -259,16 +258,16 @@ class Backends:
                 raise_if_interruption(error)
                 if isinstance(error, PermissionError) and ownership.find_closed(self.config.name) is not None:
                     raise OperationalError(str(error)) from error  # waiting would not help
-                problem = str(error)
+                self._trouble = text = self._no_host_error(str(error), FolderLock(self.config.folder, 0).holder)
+                if self.closed or monotonic() > deadline:
+                    if lock is None and self._readers is None:  # never attached, so probably misconfigured
+                        raise OperationalError(text) from None
+                    raise Unavailable(text, "too slow") from None
             except OperationalError as error:
                 # A killed process releases its lock a moment before its port.
                 if not _port_in_use(error) or self.closed or monotonic() > deadline:
                     raise
-            self._trouble = text = self._no_host_error(problem, FolderLock(self.config.folder, 0).holder)
-            if self.closed or monotonic() > deadline:
-                if lock is None and self._readers is None:  # never attached, so probably misconfigured
-                    raise OperationalError(text)
-                raise Unavailable(text, "too slow")
+                self._trouble = str(error)
             time.sleep(RETRY_SECONDS)
 
     def _attach(self) -> AttachedNode:

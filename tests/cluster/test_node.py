@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
+import socket
 import sqlite3
 import tempfile
 import threading
@@ -29,7 +31,7 @@ from django_raftsqlite.exceptions import (
     Unavailable,
 )
 from django_raftsqlite.gateway.batches import sender
-from django_raftsqlite.node import host
+from django_raftsqlite.node import backends, host
 from django_raftsqlite.node.api import LeaseLost, Moved, NodeConfig, WriteSession
 from django_raftsqlite.node.attach import wire
 from django_raftsqlite.node.attach import wire as socketpath
@@ -855,6 +857,16 @@ def test_a_port_that_is_taken_is_an_error_that_names_the_node(tmp_path: Path) ->
         with pytest.raises(OperationalError, match=trio.peers[0]):
             node.backend()
         node.close()
+
+
+@pytest.mark.parametrize("readings", [1, 2, 3, 4])
+def test_a_taken_port_is_named_whenever_the_time_runs_out(tmp_path: Path, monkeypatch: Any, readings: int) -> None:
+    monkeypatch.setattr(backends, "monotonic", itertools.count().__next__)
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        address = f"127.0.0.1:{taken.getsockname()[1]}"
+        config = NodeConfig(name=tmp_path / "one.sqlite3", address=address, peers=(address,), secret="s" * 16)
+        with contextlib.closing(ProcessNode(config)) as node, pytest.raises(OperationalError, match="in use"):
+            node.backend(deadline=readings)
 
 
 def test_a_cluster_of_one_may_be_given_another_address_and_a_larger_one_not(tmp_path: Path) -> None:
