@@ -178,10 +178,10 @@ def ballast(mebibytes: int) -> None:
 
 
 def memory() -> dict[str, int]:
-    """Bytes of this process: resident, and those nobody shares."""
+    """Bytes of this process: resident, those nobody shares, and those in no file, which the kernel cannot drop."""
     gc.collect()
     info = psutil.Process().memory_full_info()
-    return {"rss": info.rss, "uss": info.uss}
+    return {"rss": info.rss, "uss": info.uss, "anonymous": info.rss - getattr(info, "shared", 0)}
 
 
 def compare(turns: int, count: int) -> dict[str, list[float]]:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import argparse
 import tempfile
 from pathlib import Path
+from statistics import fmean
 
 from rich.console import Console
 from rich.table import Table
@@ -25,10 +26,12 @@ CLIENTS = 8
 MB = 1024 * 1024
 
 STEPS = 10
+SAMPLES = 10
+"""Samples in each step. A node's memory rises and falls by about 4 MB between two trims of its heap."""
 OPERATIONS_PER_REQUEST = 10
 THREADS = 4
 FLAT = 2.0
-"""MB by which a node may grow in the second half. The allocator alone moves resident memory by about that much."""
+"""MB by which a node may grow in the second half."""
 
 
 def print_memory(console: Console, field: Field, writes: int) -> bool:
@@ -95,18 +98,21 @@ def main() -> int:
 
 
 def soak(cluster: Cluster, operations: int, *, trace: bool) -> list[list[float]]:
-    """Print and return the resident MB of each node, at the start and after each step."""
+    """Print and return the anonymous resident MB of each node: at the start, and the mean of each step."""
     workers = [worker_of(node) for node in cluster]
-    requests = max(operations // (STEPS * OPERATIONS_PER_REQUEST * len(workers)), 1)
-    print("operations  log entries  resident MB of each node")
+    requests = max(operations // (STEPS * SAMPLES * OPERATIONS_PER_REQUEST * len(workers)), 1)
+    print("operations  log entries  anonymous MB of each node")
     sizes = []
     for step in range(STEPS + 1):
-        if step:
-            for served in [worker.send("serve", requests=requests, threads=THREADS) for worker in workers]:
-                served.result(3600)
+        samples = []
+        for _ in range(SAMPLES):
+            if step:
+                for served in [worker.send("serve", requests=requests, threads=THREADS) for worker in workers]:
+                    served.result(3600)
+            samples.append([worker.call("memory")["anonymous"] / MB for worker in workers])
         index = cluster.converge(60)["applied_index"]
-        sizes.append([worker.call("memory")["rss"] / MB for worker in workers])
-        done = step * requests * OPERATIONS_PER_REQUEST * len(workers)
+        sizes.append([fmean(each) for each in zip(*samples, strict=True)])
+        done = step * SAMPLES * requests * OPERATIONS_PER_REQUEST * len(workers)
         print(f"{done:10,}  {index:11,}", *(f"{size:7.1f}" for size in sizes[-1]), flush=True)
         if trace and step in (0, STEPS // 2, STEPS):
             grown = workers[0].call("growth", wait=120)
