@@ -39,10 +39,10 @@ def backups(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def client(node_config: NodeConfig, backups: Path) -> Iterator[Client]:
-    """A client without a name; the tables that it leaves are dropped."""
+    """A client without a name; the tables that it leaves are dropped, including those that ANALYZE has made."""
     client = Client(Api("default", node_config, backups=backups))
     yield client
     tables = client.rows(
-        "SELECT type, name FROM sqlite_schema WHERE type IN ('table', 'view') AND name NOT LIKE 'sqlite_%'"
+        "SELECT type, name FROM sqlite_schema WHERE type IN ('table', 'view') AND name <> 'sqlite_sequence'"
     )
     client.execute("SELECT 1", *(f'DROP {kind} "{name}"' for kind, name in tables))
