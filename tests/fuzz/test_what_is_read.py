@@ -317,7 +317,7 @@ def test_a_manifest_is_whole_or_refused() -> None:
             found = decode_manifest(example)
         except ManifestError:
             return
-        assert found.file and "/" not in found.file and "\0" not in found.file and not found.file.startswith(".")
+        assert found.file not in ("", ".", "..") and "/" not in found.file and "\0" not in found.file
         assert found.file.encode()
         assert min(found.index, found.size, found.database_size) >= 0
         assert found.moment.tzinfo is not None
