@@ -95,8 +95,7 @@ class Backends:
     @property
     def readers(self) -> ReaderPool:
         """The read-only connections to this node's file. The first access opens the node if necessary."""
-        readers = self._readers
-        if readers is None:
+        if (readers := self._readers) is None:
             self.current()
             readers = self._readers
             assert readers is not None
@@ -248,6 +247,7 @@ class Backends:
 
     def _host_or_attach(self, deadline: float) -> Backend:
         lock = self._prepare() if self._may_host() else None
+        port_error = ""  # the lock's holder may be another process that is trying the same port
         while True:
             try:
                 if lock is not None and lock.acquire():
@@ -258,7 +258,7 @@ class Backends:
                 raise_if_interruption(error)
                 if isinstance(error, PermissionError) and ownership.find_closed(self.config.name) is not None:
                     raise OperationalError(str(error)) from error  # waiting would not help
-                self._trouble = text = self._no_host_error(str(error), FolderLock(self.config.folder, 0).holder)
+                self._trouble = text = self._no_host_error(port_error or str(error))
                 if self.closed or monotonic() > deadline:
                     if lock is None and self._readers is None:  # never attached, so probably misconfigured
                         raise OperationalError(text) from None
@@ -267,7 +267,7 @@ class Backends:
                 # A killed process releases its lock a moment before its port.
                 if not _port_in_use(error) or self.closed or monotonic() > deadline:
                     raise
-                self._trouble = str(error)
+                self._trouble = port_error = str(error)
             time.sleep(RETRY_SECONDS)
 
     def _attach(self) -> AttachedNode:
@@ -289,12 +289,11 @@ class Backends:
     def _host(self, lock: FolderLock) -> HostedNode:
         try:
             host = HostedNode(self.config, lock, self)
-        except (NodeFault, OSError, apsw.Error) as error:
+        except BaseException as error:
             lock.release()
+            if not isinstance(error, NodeFault | OSError | apsw.Error):
+                raise
             raise OperationalError(f"the node of {self.config.name} cannot be opened: {error}") from error
-        except BaseException:
-            lock.release()
-            raise
         server = AttachServer(host)
         try:
             host.start()
@@ -359,7 +358,8 @@ class Backends:
     def _may_host(self) -> bool:
         return self.config.host and who_replaced_threads() is None
 
-    def _no_host_error(self, problem: str, holder: int | None) -> str:
+    def _no_host_error(self, problem: str) -> str:
+        holder = FolderLock(self.config.folder, 0).holder
         library, suspended = who_replaced_threads(), is_suspended(holder)
         if library is not None and not suspended:
             return (

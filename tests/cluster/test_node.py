@@ -42,6 +42,7 @@ from django_raftsqlite.node.integrity import suspect as suspicion
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.registry import attach_node
 from django_raftsqlite.node.requests import OriginClosed
+from django_raftsqlite.node.start.lock import FolderLock
 from django_raftsqlite.sqlite.entry import Result, Statement, Status, result_digest
 from django_raftsqlite.sqlite.errors import StatementError
 from tests.support.forks import in_child
@@ -859,9 +860,16 @@ def test_a_port_that_is_taken_is_an_error_that_names_the_node(tmp_path: Path) ->
         node.close()
 
 
+@pytest.mark.parametrize("has_rival", [False, True])
 @pytest.mark.parametrize("readings", [1, 2, 3, 4])
-def test_a_taken_port_is_named_whenever_the_time_runs_out(tmp_path: Path, monkeypatch: Any, readings: int) -> None:
+def test_a_taken_port_is_named_whenever_the_time_runs_out(
+    tmp_path: Path, monkeypatch: Any, readings: int, has_rival: bool
+) -> None:
+    """A rival is another process that holds the folder's lock, because it tries the same port."""
     monkeypatch.setattr(backends, "monotonic", itertools.count().__next__)
+    if has_rival:
+        acquire, attempts = FolderLock.acquire, itertools.count()
+        monkeypatch.setattr(FolderLock, "acquire", lambda lock: next(attempts) == 0 and acquire(lock))
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         config = NodeConfig(name=tmp_path / "one.sqlite3", address=address, peers=(address,), secret="s" * 16)
