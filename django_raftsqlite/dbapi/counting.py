@@ -72,7 +72,7 @@ class Counting:
         self.inserted, self.changes, self.total = Inserted(counts.rowid), counts.changes, counts.total
 
     def counts(self, sql: str = "") -> Counts:
-        """Return the current counters, for the statement ``sql``, which reads them.
+        """Return the current counters, for the ``sql`` that may read them.
 
         The last rowid then counts as read by the application, so a revalidation may no longer change that rowid.
         """

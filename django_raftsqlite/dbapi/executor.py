@@ -34,7 +34,7 @@ from ..sqlite.sql import pragmas
 from ..sqlite.sql.classify import Classified, Kind, classify, classify_read, may_count, private_names
 from ..sqlite.sql.direct_writes import Schema
 from ..sqlite.tables import read_base, read_protocol
-from ..sqlite.text import DEFINING, DML, has_keyword, masked, statements, traits
+from ..sqlite.text import DEFINING, DML, has_keyword, masked, statements, target_table, traits
 from .capabilities import refuse_if_members_differ
 from .counting import Counting, Inserted
 from .errors import from_reader, from_statement, operational
@@ -556,7 +556,8 @@ class Executor:
             return None
         if writes and read_protocol(self._readers.current().connection) < COUNTS_SINCE:
             return None
-        return self.counting.counts(sql)
+        reacts = writes and target_table(sql).lower() in self._readers.schema().reacting
+        return self.counting.counts(sql + self._readers.schema().counting if reacts else sql)
 
     def _written(self, result: Result, classified: Classified, inserted: Inserted | None) -> Answer:
         answer = _answer(result)

@@ -66,7 +66,7 @@ class Schema:
     - ``reacting`` holds the ``computing`` tables, and the tables on which a write runs triggers.
     - ``searched`` holds the tables in which deleting a row causes a full scan, for lack of an index on a foreign key.
       ``keys`` holds their referenced (table, column) pairs, whose update causes the same scan.
-    - ``counting`` means that a trigger or a column default may read the connection's counters, such as `changes()`.
+    - ``counting`` joins the definitions that may read the connection's counters, such as `changes()`.
     - ``borrowing`` maps each table to the functions in its definitions that rely on the C library, such as `sin`.
     - ``indirect`` holds the views, virtual tables and functions through which a SELECT may read unnamed tables.
     - ``parents`` maps a table to those that it refers to, and ``cascades`` to those on which its foreign keys act.
@@ -80,7 +80,7 @@ class Schema:
     reacting: frozenset[str]
     searched: frozenset[str]
     keys: frozenset[tuple[str, str]]
-    counting: bool
+    counting: str
     borrowing: dict[str, frozenset[str]]
     indirect: frozenset[str]
     spreading: frozenset[str]
@@ -198,7 +198,7 @@ def _read(connection: SQLiteConnection, known: KnownSchema) -> Schema:
     stored: Any = connection.execute(query).fetchall()
     rows = [(kind, table.lower(), sql) for kind, table, sql in stored]
     running, computing = set(), set()
-    counting = False
+    counting = ""
     borrowing: dict[str, frozenset[str]] = {}
     for kind, table, sql in rows:
         calls, bounded, counts, c_functions = _examine(sql)
@@ -206,7 +206,7 @@ def _read(connection: SQLiteConnection, known: KnownSchema) -> Schema:
             running.add(table)
         elif sql.startswith("CREATE VIRTUAL") or not (bounded and calls <= direct):
             computing.add(table)
-        counting = counting or counts
+        counting += sql if counts else ""
         if c_functions:
             borrowing[table] = c_functions.union(borrowing.get(table, ()))
     references = known.foreign_keys(connection, stored, cookie)

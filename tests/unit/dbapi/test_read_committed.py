@@ -784,6 +784,23 @@ def test_asking_for_a_rowid_that_may_change_gives_a_warning(site, ask, is_autoco
         assert holder.execute(ask) if ask else cursor.lastrowid
 
 
+@pytest.mark.parametrize(
+    "schema",
+    [
+        "CREATE TABLE note (n, tag DEFAULT (last_insert_rowid()))",
+        "CREATE TABLE note (n); CREATE TRIGGER noted BEFORE INSERT ON note"
+        " BEGIN INSERT INTO keyless VALUES (LAST_INSERT_ROWID()); END",
+    ],
+)
+def test_a_default_or_trigger_that_asks_for_a_rowid_that_may_change_gives_a_warning(site, schema):
+    site.plain.executescript(f"CREATE TABLE tag (name TEXT PRIMARY KEY); {schema}")
+    holder = site.begin("INSERT INTO item (n) VALUES (1)")
+    holder.execute("INSERT INTO tag VALUES ('mine')")
+    holder.execute("UPDATE item SET n = 2")  # this does not ask
+    with pytest.warns(RuntimeWarning, match="RETURNING rowid"):
+        holder.execute("INSERT INTO note (n) VALUES (1)")
+
+
 def test_a_waiter_for_a_freed_unique_value_does_not_queue_behind_a_waiter_for_the_row(site):
     site.rows("""INSERT INTO "Übung" (code, mail, live) VALUES ('old', 'ann', 1)""")
     freeing = site.begin('UPDATE "Übung" SET mail = NULL')
