@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from django_raftsqlite.raft.engine.consensus import payload_of
 from django_raftsqlite.raft.members import Members
 from django_raftsqlite.raft.storage.log import CONFIGURATION
-from django_raftsqlite.sqlite.entry import Outcome, RequestId, Status
+from django_raftsqlite.sqlite.entry import ItemKind, Outcome, RequestId, Status, decode_entry, without_seen
+from django_raftsqlite.sqlite.replay.parts import decode_part
 from tests.support.row_locks import manager_of
 
 from .lock_invariants import check_locks
@@ -233,6 +234,8 @@ class Checks:
             first = self.decided.setdefault(request, (index, outcome.status))
             if outcome.status is Status.ABORTED:
                 self.aborted.add(request)
+                if request in parts_in(self.payloads[index]):
+                    continue  # storing a part decides nothing, so its second copy may still abort the transaction
             if first[0] != index and outcome.status not in (first[1], Status.REFUSED):
                 raise Violation(
                     f"request {request.sequence} is {first[1].name} at {first[0]}, {outcome.status.name} at {index}"
@@ -261,3 +264,9 @@ class Checks:
 def hash_payload(payload: bytes) -> bytes:
     """Return the hash by which the payloads of entries are compared."""
     return hashlib.blake2b(payload, digest_size=8).digest()
+
+
+def parts_in(payload: bytes) -> set[RequestId]:
+    """Return the ids of an entry's requests that are parts of large transactions."""
+    items = (item for item, _ in map(without_seen, decode_entry(payload).items))
+    return {decode_part(item.payload).request for item in items if item.kind is ItemKind.PART}

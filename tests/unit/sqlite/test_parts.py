@@ -21,6 +21,7 @@ from django_raftsqlite.sqlite.entry import (
 )
 from django_raftsqlite.sqlite.errors import MalformedEntry, NodeFault
 from django_raftsqlite.sqlite.file.copying import copy_database
+from django_raftsqlite.sqlite.replay.aborts import Abort, Cause
 from django_raftsqlite.sqlite.replay.parts import (
     Encoded,
     Part,
@@ -34,7 +35,7 @@ from django_raftsqlite.sqlite.replay.parts import (
 from tests.support.dumps import dump
 from tests.support.entries import encode_transaction
 
-from .replay import CLOCK, ORIGIN, Replica, Spoken, close_origin, expire, open_origin, statement, transaction
+from .replay import CLOCK, ORIGIN, Replica, Spoken, close_origin, encoded, expire, open_origin, statement, transaction
 
 Make = Callable[..., Replica]
 
@@ -370,3 +371,19 @@ class TestEncoding:
         assert decode_part(encode_part(part)) == part
         parted = Parted(RequestId(ORIGIN, 5), 3, 2**40, 12, bytes(32))
         assert decode_parted(encode_part(parted)) == parted
+
+
+@pytest.mark.parametrize("is_decided", [False, True])
+def test_aborting_a_second_copy_of_a_part_fails_only_an_undecided_transaction(
+    make_replica: Make, is_decided: bool
+) -> None:
+    replica = make_replica(TABLE)
+    sent = Sent(replica.sequence + 1, f"INSERT INTO t(a) VALUES ('{'x' * 100}')")
+    replica.apply(*sent.parts, *[sent.whole()] * is_decided)
+    index = replica.machine.applied_index + 1
+    abort = Abort(index, 0, Cause.NO_MEMORY, "a reason")
+    replica.machine.apply(index, 1, encoded(sent.parts[0]), aborts={index + 2: abort})
+    (outcome,) = replica.apply(sent.whole())
+    assert outcome.status is (Status.DONE if is_decided else Status.ABORTED)
+    assert replica.rows("SELECT count(*) FROM t") == [(int(is_decided),)]
+    assert kept_parts(replica) == 0
