@@ -234,7 +234,7 @@ class Checks:
             first = self.decided.setdefault(request, (index, outcome.status))
             if outcome.status is Status.ABORTED:
                 self.aborted.add(request)
-                if request in parts_in(self.payloads[index]):
+                if first[1] is Status.DONE and request in parts_in(self.payloads[index]):
                     continue  # storing a part decides nothing, so its second copy may still abort the transaction
             if first[0] != index and outcome.status not in (first[1], Status.REFUSED):
                 raise Violation(
