@@ -14,84 +14,39 @@ from ...exceptions import NotSupportedError
 from ..text import Token, quoted, tokens
 
 
-def check_definition(connection: apsw.Connection, sql: str) -> None:
-    """Raise NotSupportedError if a `CREATE ...` statement names a function or module that does not exist."""
+def check_definition(connection: apsw.Connection, sql: str, *, counting: bool) -> None:
+    """Raise NotSupportedError if a `CREATE ...` statement names a function or module that does not exist.
+
+    Also refuse a view that is ``counting``: a query gets the counters only if its own text asks for them.
+    """
     words = [token for token in tokens(sql) if token.text != ";"]
     upper = [word.text.upper() if word.kind == "word" else "" for word in words]
-    head = upper[1:4]
-    if "VIRTUAL" in head and "USING" in upper:
+    kind = next((word for word in upper if word not in {"CREATE", "TEMP", "TEMPORARY"}), "")
+    if kind == "VIEW" and counting:
+        raise NotSupportedError(
+            "A view may not call last_insert_rowid(), changes() or total_changes(). Call it in the query instead."
+        )
+    if kind == "VIRTUAL" and "USING" in upper:
         using = upper.index("USING")
         if using + 1 < len(words):
             module = words[using + 1].name
             if module.lower() not in _known(connection, "module"):
                 raise NotSupportedError(f"There is no module {module}; every node must have it.")
-    elif "TRIGGER" in head or "VIEW" in head:
+    elif kind in {"TRIGGER", "VIEW"}:
         unknown = _unknown_calls(connection, words, upper)
         if unknown:
             raise NotSupportedError(
-                f"There is no function {unknown}(); a {'trigger' if 'TRIGGER' in head else 'view'} may call only"
-                " functions that every node has. Register it with OPTIONS['functions'] first."
+                f"There is no function {unknown}(); a {kind.lower()} may call only functions that every node has."
+                " Register it with OPTIONS['functions'] first."
             )
 
 
-_NOT_CALLS: Final = frozenset(
-    [
-        "ALL",
-        "AND",
-        "AS",
-        "BETWEEN",
-        "BY",
-        "CASE",
-        "CAST",
-        "CHECK",
-        "COLLATE",
-        "CONFLICT",
-        "DISTINCT",
-        "ELSE",
-        "ESCAPE",
-        "EXCEPT",
-        "EXISTS",
-        "FILTER",
-        "FROM",
-        "GLOB",
-        "GROUP",
-        "HAVING",
-        "IN",
-        "INTERSECT",
-        "INTO",
-        "IS",
-        "ISNULL",
-        "JOIN",
-        "KEY",
-        "LIKE",
-        "LIMIT",
-        "MATCH",
-        "MATERIALIZED",
-        "NOT",
-        "NOTNULL",
-        "OF",
-        "OFFSET",
-        "ON",
-        "OR",
-        "ORDER",
-        "OVER",
-        "PARTITION",
-        "RAISE",
-        "REGEXP",
-        "RETURNING",
-        "SELECT",
-        "SET",
-        "THEN",
-        "UNION",
-        "UNIQUE",
-        "USING",
-        "VALUES",
-        "WHEN",
-        "WHERE",
-        "WINDOW",
-        "WITH",
-    ]
-)
+_KEYWORDS: Final = """
+    ALL AND AS BETWEEN BY CASE CAST CHECK COLLATE CONFLICT DISTINCT ELSE ESCAPE EXCEPT EXISTS FILTER FROM GLOB GROUP
+    HAVING IN INTERSECT INTO IS ISNULL JOIN KEY LIKE LIMIT MATCH MATERIALIZED NOT NOTNULL OF OFFSET ON OR ORDER OVER
+    PARTITION RAISE REGEXP RETURNING SELECT SET THEN UNION UNIQUE USING VALUES WHEN WHERE WINDOW WITH
+"""
+_NOT_CALLS: Final = frozenset(_KEYWORDS.split())
 
 
 def _unknown_calls(connection: apsw.Connection, words: list[Token], upper: list[str]) -> str | None:

@@ -127,6 +127,21 @@ def test_they_answer_as_on_sqlite3(connection: dbapi.Connection, name: str) -> N
         theirs.close()
 
 
+@pytest.mark.parametrize("call", ["last_insert_rowid()", "Changes ( )", "total_changes()"])
+@pytest.mark.parametrize("create", ["CREATE VIEW", "create temp view", "CREATE TEMPORARY VIEW IF NOT EXISTS"])
+def test_a_view_may_not_hide_them(connection: dbapi.Connection, create: str, call: str) -> None:
+    with pytest.raises(dbapi.NotSupportedError, match="Call it in the query"):
+        connection.execute(f"{create} latest AS SELECT {call}")
+
+
+def test_what_only_resembles_such_a_view_is_accepted(connection: dbapi.Connection) -> None:
+    connection.execute("CREATE TABLE view(name varchar(9), earlier DEFAULT (changes()))")
+    connection.execute("CREATE TRIGGER view AFTER DELETE ON view BEGIN SELECT changes(); END")
+    connection.execute("CREATE VIEW changes(name) AS SELECT 'changes()' FROM view")
+    connection.execute("INSERT INTO view(name) VALUES ('a')")
+    assert connection.execute("SELECT * FROM changes").fetchall() == [("changes()",)]
+
+
 class TestATransactionThatIsRunAgain:
     """Another one has inserted a parent meanwhile, so that ours gets another rowid."""
 
