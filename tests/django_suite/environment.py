@@ -12,6 +12,7 @@ import shutil
 import subprocess
 import sys
 import tarfile
+import tempfile
 import tomllib
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -126,13 +127,15 @@ class Environment:
             found = _unpacked(folder, name)
             if found:
                 return found
-        downloads = folder / "downloads"
         wanted = f"{project}=={version}"
-        self.pip("download", "--no-deps", "--no-binary", project, "--dest", downloads, wanted)
-        for archive in downloads.glob("*.tar.gz"):
-            with tarfile.open(archive) as opened:
-                extract_all(opened, folder)
-            archive.unlink()
+        folder.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=folder) as own:  # another run must never see half of a source
+            self.pip("download", "--no-deps", "--no-binary", project, "--dest", own, wanted)
+            for archive in Path(own).glob("*.tar.gz"):
+                with tarfile.open(archive) as opened:
+                    extract_all(opened, Path(own))
+            if (source := _unpacked(Path(own), name)) and not (folder / source.name).exists():
+                source.rename(folder / source.name)
         found = _unpacked(folder, name)
         if found is None:
             raise Missing(f"the source distribution of {wanted} has no folder of its name")
