@@ -229,7 +229,10 @@ def _other_headlines(difference: Difference) -> bool:
 @listed("Queries that PostgreSQL rejects")
 def _invalid_on_postgresql(difference: Difference) -> bool:
     """PostgreSQL finds no function, operator or cast for the types, or rejects the grouping or the frame."""
-    error = difference.expected.error
+    error, ours = difference.expected.error, difference.seen.error
+    if error is None and isinstance(ours, NotSupportedError):  # Django sends no query whose filter it knows is false
+        errors = ((expected.error, seen.error) for _, expected, seen in difference.parts)
+        return any(isinstance(theirs, ProgrammingError) and str(seen) == str(ours) for theirs, seen in errors)
     without_digits = isinstance(error, DataError) and 'for type integer: "none"' in str(error)  # numeric(None, None)
     in_django = isinstance(error, TypeError) and "'tuple' object" in str(error)  # iexact with a JSON key, in 5.2
     return without_digits or in_django or isinstance(error, ProgrammingError | NotSupportedError)
@@ -329,7 +332,7 @@ def _last_digits(difference: Difference) -> bool:
 @listed("`Now()` counts milliseconds, and an automatic id has 64 bits")
 def _wide_ids(difference: Difference) -> bool:
     """Django drops a comparison with a number beyond a field's range, and with it the test for NULL."""
-    beyond = re.search(r"(id|parent)__[gl]te?=(3000000000|-?2\*\*[0-9]+)", difference.tree.code)
+    beyond = re.search(r"(id|parent)(__exact|__[gl]te?)?=(3000000000|-?2\*\*[0-9]+)", difference.tree.code)
     return bool(beyond) and difference.vanishes_with(_ids_of_64_bits())
 
 

@@ -79,6 +79,13 @@ def _kind(runner: Runner, code: str) -> str:
     return runner.run(Case(0, Tree(Template(BASE, symbol, code, 1, leaf=True)))).kind
 
 
+@pytest.mark.parametrize(
+    ("seed", "kind"), [(311124239, "Queries that PostgreSQL rejects"), (311124325, "an automatic id has 64 bits")]
+)
+def test_a_listed_difference_passes_where_django_knows_the_answer(runner: Runner, seed: int, kind: str) -> None:
+    assert kind in runner.run_seed(seed).kind
+
+
 def test_a_listed_refusal_passes(runner: Runner) -> None:
     assert _kind(runner, "Item.objects.values_list(Extract('start', 'century'))") == REFUSED
 
