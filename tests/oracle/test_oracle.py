@@ -45,7 +45,7 @@ FAULTS_OF_0_9_0 = {
 FOUND_BY = {
     "apply skips its check": 0,
     "a COMMIT forgets its parents": 60,
-    "merged statements go by rowid": 8,
+    "merged statements go by rowid": 9,
 }
 """A seed that fails without each protection."""
 
