@@ -260,6 +260,7 @@ class Aftermath:
     def _verified(self) -> None:
         """Run the equivalent of `raft verify`, and wait until the members have hashed the content at that entry."""
         simulation = self._simulation
+        simulation.wait(lambda: simulation.leader() is not None, HEALED, "a leadership transfer has ended")
         leader = simulation.leader()
         assert leader is not None and leader.process is not None and leader.host is not None
         host, told = leader.host, []
