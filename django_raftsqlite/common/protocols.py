@@ -92,5 +92,7 @@ KEYED_DIGESTS_SINCE = 10
 COMPARING_WATCHES_SINCE = 10
 """A watch's triggers name all columns of their table. The `migrate` of an older release could then drop none.
 A REPLACE that may have deleted a watched row unseen makes the consumers reload."""
+SET_CHANGES_SINCE = 10
+"""A statement may set SQLite's own count of changes, so that `changes()` is exact in each step of a trigger."""
 REFERENCE_SINCE = 10
 """A log entry names the cluster's reference SQLite. A member with another one commits only confirmed results."""

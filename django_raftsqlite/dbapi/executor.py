@@ -14,7 +14,7 @@ import apsw
 from ..common.clock import monotonic
 from ..common.interruptions import interruptible, is_waiting, on_interruption, raise_if_interruption
 from ..common.priority import ReadThrottle
-from ..common.protocols import COUNTS_SINCE, LOCK_MANAGER_SINCE
+from ..common.protocols import COUNTS_SINCE, LOCK_MANAGER_SINCE, SET_CHANGES_SINCE
 from ..exceptions import (
     CommitOutcomeUnknown,
     Error,
@@ -178,6 +178,8 @@ class Executor:
         home = self._readers.home or self._readers.current()
         try:
             classified = classify(home.connection, sql)
+            if self.counting.total and classified.kind is Kind.READ and self._readers.schema().may_hide_counting(sql):
+                classified = replace(classified, counting=True)
         except Exception as error:
             raise_if_interruption(error)
             classified = self._classified_after(error, sql)
@@ -217,7 +219,7 @@ class Executor:
     def _run_on(
         self, reader: Reader, sql: str, parameters: Any, classified: Classified, read: Read | None = None
     ) -> Answer:
-        if classified.counting:
+        if classified.counting or reader.private:  # a temporary view may hide the call
             reader.connection.counters.continue_from(self.counting.counts(sql))
         self._is_busy = False  # a SQL function may run further statements
         answer = self.functions.select(reader, sql, parameters, read)
@@ -554,10 +556,12 @@ class Executor:
         """
         if not (classified.counting or (writes and self._readers.schema().counting)):
             return None
-        if writes and read_protocol(self._readers.current().connection) < COUNTS_SINCE:
+        if writes and (protocol := read_protocol(self._readers.current().connection)) < COUNTS_SINCE:
             return None
         reacts = writes and target_table(sql).lower() in self._readers.schema().reacting
-        return self.counting.counts(sql + self._readers.schema().counting if reacts else sql)
+        counts = self.counting.counts(sql + self._readers.schema().counting if reacts else sql)
+        is_set = reacts and protocol >= SET_CHANGES_SINCE and "changes" in self._readers.schema().counting.lower()
+        return counts._replace(changes=~counts.changes) if is_set else counts
 
     def _written(self, result: Result, classified: Classified, inserted: Inserted | None) -> Answer:
         answer = _answer(result)

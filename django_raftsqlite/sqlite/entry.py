@@ -52,7 +52,10 @@ class RequestId(NamedTuple):
 
 
 class Counts(NamedTuple):
-    """The results of `last_insert_rowid()`, `changes()` and `total_changes()`."""
+    """The results of `last_insert_rowid()`, `changes()` and `total_changes()`.
+
+    A negative ``changes`` is the complement of the count, and asks to set SQLite's own (``SET_CHANGES_SINCE``).
+    """
 
     rowid: int
     changes: int

@@ -178,6 +178,21 @@ COUNTING = frozenset({"last_insert_rowid", "changes", "total_changes"})
 _NO_ROW = -(1 << 63)
 """The rowid that means "no row was inserted". A row has this rowid only if a statement sets it explicitly."""
 
+_FILL_SINK = """
+WITH RECURSIVE numbers(n) AS (SELECT 1 WHERE ?1 UNION ALL SELECT n + 1 FROM numbers WHERE n < ?1)
+INSERT INTO _raftsqlite_sink SELECT n FROM numbers
+"""
+
+
+class _Sink:
+    """A virtual table that stores nothing. SQLite counts its inserts as changes, and calls no hook for them."""
+
+    def Connect(self, *_: Any) -> tuple[str, _Sink]:
+        return "CREATE TABLE sink(n)", self
+
+    def UpdateInsertRow(self, *_: Any) -> int:
+        return 0
+
 
 class StatementCounters:
     """The values of `changes()`, `total_changes()` and `last_insert_rowid()` on one connection.
@@ -197,6 +212,7 @@ class StatementCounters:
         self._nothing: int | None = None
         # SQLite's changes() before the statement, and the value to report instead
         self._changes_baseline: tuple[int, int] | None = None
+        self._has_sink = False
 
     def restart(self, *, marked: bool = False) -> None:
         """Reset all counters to 0 at the start of a transaction.
@@ -219,9 +235,21 @@ class StatementCounters:
 
         The value for `changes()` applies to one statement, until :meth:`end_statement` is called.
         """
+        if counts.changes < 0:
+            self._set_changes(~counts.changes)
         self._connection.set_last_insert_rowid(counts.rowid)
-        self._changes_baseline = (self._connection.changes(), counts.changes)
+        self._changes_baseline = (self._connection.changes(), counts.changes) if counts.changes >= 0 else None
         self._start = self._connection.total_changes() - counts.total
+
+    def _set_changes(self, count: int) -> None:
+        """Set SQLite's `changes()`. An override cannot see a trigger's step that leaves that count as it was."""
+        if count == self._connection.changes():
+            return
+        if not self._has_sink:
+            self._connection.create_module("_raftsqlite_sink", _Sink(), eponymous_only=True)  # type: ignore[arg-type]
+            self._has_sink = True
+        self._connection.execute(_FILL_SINK, (count,))
+        self._began += count
 
     def end_statement(self) -> None:
         """Stop overriding `changes()` with the value from :meth:`continue_from`."""
@@ -240,10 +268,10 @@ class StatementCounters:
     @contextmanager
     def uncounted(self) -> Iterator[None]:
         """Exclude the writes in this block from the counters. `changes()` is 0 afterwards."""
-        before, rowid = self._connection.total_changes(), self._connection.last_insert_rowid()
+        before, rowid, began = self._connection.total_changes(), self._connection.last_insert_rowid(), self._began
         yield
         self._start += self._connection.total_changes() - before
-        self._began += self._connection.total_changes() - before
+        self._began = began + self._connection.total_changes() - before
         self._connection.set_last_insert_rowid(rowid)
         _forget_changes(self._connection)
 

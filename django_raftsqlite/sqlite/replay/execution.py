@@ -60,9 +60,9 @@ def run(connection: SQLiteConnection, statement: Statement, hashed_rows: int | N
     described: list[Description] = []
     cursor = connection.cursor()
     clock.enter(moment, seed)
-    if statement.counts is not None:
-        connection.counters.continue_from(statement.counts)
     try:
+        if statement.counts is not None:
+            connection.counters.continue_from(statement.counts)
         # A cached statement notices a new schema only at the first step, so a query is described after that step. An
         # empty result requires preparing the query again. Other statements do not allow that, and are described
         # first.

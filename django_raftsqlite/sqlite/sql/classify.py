@@ -178,7 +178,7 @@ def may_count(sql: str) -> bool:
         return False
     words = list(tokens(folded))
     return any(
-        name.name in COUNTING and opening.text == "(" and closing.text in {")", "*"}
+        name.name in COUNTING and opening.text == "(" and closing.text in {")", "*", "all", "distinct"}
         for name, opening, closing in zip(words, words[1:], words[2:], strict=False)
     )
 
@@ -273,7 +273,7 @@ def _write(connection: apsw.Connection, sql: str, verb: str) -> Classified:
     if PREFIX in sql.lower() and any(_is_internal(token, verb) for token in tokens(sql)):
         raise NotSupportedError(f"The tables named {PREFIX}* are the node's own; a statement may not write to them.")
     if verb == "CREATE":
-        check_definition(connection, sql, counting=may_count(sql))
+        check_definition(connection, sql)
     try:
         details = _prepare(connection, sql)
     except apsw.SQLError as error:

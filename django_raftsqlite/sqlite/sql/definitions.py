@@ -14,18 +14,11 @@ from ...exceptions import NotSupportedError
 from ..text import Token, quoted, tokens
 
 
-def check_definition(connection: apsw.Connection, sql: str, *, counting: bool) -> None:
-    """Raise NotSupportedError if a `CREATE ...` statement names a function or module that does not exist.
-
-    Also refuse a view that is ``counting``: a query gets the counters only if its own text asks for them.
-    """
+def check_definition(connection: apsw.Connection, sql: str) -> None:
+    """Raise NotSupportedError if a `CREATE ...` statement names a function or module that does not exist."""
     words = [token for token in tokens(sql) if token.text != ";"]
     upper = [word.text.upper() if word.kind == "word" else "" for word in words]
     kind = next((word for word in upper if word not in {"CREATE", "TEMP", "TEMPORARY"}), "")
-    if kind == "VIEW" and counting:
-        raise NotSupportedError(
-            "A view may not call last_insert_rowid(), changes() or total_changes(). Call it in the query instead."
-        )
     if kind == "VIRTUAL" and "USING" in upper:
         using = upper.index("USING")
         if using + 1 < len(words):
@@ -43,8 +36,9 @@ def check_definition(connection: apsw.Connection, sql: str, *, counting: bool) -
 
 _KEYWORDS: Final = """
     ALL AND AS BETWEEN BY CASE CAST CHECK COLLATE CONFLICT DISTINCT ELSE ESCAPE EXCEPT EXISTS FILTER FROM GLOB GROUP
-    HAVING IN INTERSECT INTO IS ISNULL JOIN KEY LIKE LIMIT MATCH MATERIALIZED NOT NOTNULL OF OFFSET ON OR ORDER OVER
-    PARTITION RAISE REGEXP RETURNING SELECT SET THEN UNION UNIQUE USING VALUES WHEN WHERE WINDOW WITH
+    GROUPS HAVING IN INTERSECT INTO IS ISNULL JOIN KEY LIKE LIMIT MATCH MATERIALIZED NOT NOTNULL OF OFFSET ON OR
+    ORDER OVER PARTITION RAISE RANGE REGEXP RETURNING ROWS SELECT SET THEN UNION UNIQUE USING VALUES WHEN WHERE
+    WINDOW WITH
 """
 _NOT_CALLS: Final = frozenset(_KEYWORDS.split())
 
@@ -54,9 +48,9 @@ def _unknown_calls(connection: apsw.Connection, words: list[Token], upper: list[
     known = _known(connection, "function") | _known(connection, "module")
     for i in range(1, len(words) - 1):
         word = words[i]
-        if words[i + 1].text != "(" or word.kind not in {"word", "quoted"}:
+        if words[i + 1].text != "(" or word.kind not in {"word", "quoted"} or not word.text.isascii():
             continue
-        if upper[i] in _NOT_CALLS or upper[i - 1] == "INTO" or _is_type(upper, i):
+        if upper[i] in _NOT_CALLS or upper[i - 1] in {"AS", "FROM", "INTO", "JOIN"} or _is_type(upper, i):
             continue
         # Skip `WITH name(columns) AS (` and `CREATE VIEW name(columns) AS SELECT`, but not `f(x) AS alias`.
         after = _closing(words, i + 1) + 1

@@ -121,6 +121,10 @@ class Schema:
             return concerned.isdisjoint(names) and self.plain.issuperset(_calls(sql)) and is_bounded(sql)
         return True
 
+    def may_hide_counting(self, sql: str) -> bool:
+        """Return whether a query may read the connection's counters through a view."""
+        return bool(self.counting) and not self.indirect.isdisjoint(names_in(sql))
+
     def _removes_keys(self, sql: str, classified: Classified) -> bool:
         return classified.keyword == "DELETE" or replaces(sql) or not classified.updated.isdisjoint(self.keys)
 

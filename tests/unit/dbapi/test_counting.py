@@ -6,6 +6,7 @@ Each statement may run on another connection of SQLite's, and a transaction may 
 from __future__ import annotations
 
 import sqlite3
+from contextlib import closing
 from typing import Any
 
 import pytest
@@ -96,6 +97,51 @@ PROGRAMS = {
         "SELECT * FROM asks",
         "DROP TABLE asks",
     ),
+    "before and after a trigger's step that changes no row": (
+        "CREATE TRIGGER tally AFTER INSERT ON parent BEGIN"
+        " INSERT INTO child VALUES (new.id, changes(), total_changes());"
+        " UPDATE pair SET n = n + 1 WHERE name = substr(new.name, 1, 1);"
+        " INSERT INTO pair SELECT substr(new.name, 1, 1), 1 WHERE changes() = 0; END",
+        "INSERT INTO parent VALUES (1, 'a')",
+        "INSERT INTO parent VALUES (2, 'b'), (3, 'bb'), (4, 'c' || changes())",
+        "INSERT INTO parent VALUES (5, 'd' || changes())",
+        "BEGIN",
+        "INSERT INTO parent VALUES (6, 'e'), (7, 'ee')",
+        "INSERT INTO parent VALUES (8, 'a')",
+        "INSERT INTO parent VALUES (9, 'aa')",
+        "COMMIT",
+        "UPDATE child SET total = 0",
+        "DROP TRIGGER tally",
+    ),
+    "in a trigger that guards a stock": (
+        "INSERT INTO pair VALUES ('stock', 1)",
+        "CREATE TRIGGER sell BEFORE INSERT ON parent BEGIN UPDATE pair SET n = n - 1 WHERE n > 0;"
+        " SELECT RAISE(ABORT, 'sold out') WHERE changes() = 0; END",
+        "INSERT INTO parent VALUES (1, 'a')",
+        "INSERT INTO parent VALUES (2, 'b')",
+    ),
+    "in views": (
+        f"CREATE VIEW latest AS {ASK}",
+        "CREATE VIEW outer_one AS SELECT * FROM latest",
+        "INSERT INTO parent VALUES (7, 'a'), (8, 'b')",
+        "SELECT * FROM outer_one",
+        "BEGIN",
+        "SELECT * FROM latest",
+        "INSERT INTO parent VALUES (9, 'c')",
+        "SELECT * FROM latest",
+        "COMMIT",
+        "INSERT INTO child SELECT * FROM latest",
+    ),
+    "in a temporary view": (
+        f"CREATE TEMP VIEW latest AS {ASK}",
+        "INSERT INTO parent VALUES (7, 'a'), (8, 'b')",
+        "SELECT * FROM latest",
+    ),
+    "with ALL or DISTINCT": (
+        "INSERT INTO parent VALUES (7, 'a'), (8, 'b')",
+        "SELECT last_insert_rowid(DISTINCT)",
+        "SELECT changes(ALL)",
+    ),
     "on a table of the connection's own": (
         "INSERT INTO parent VALUES (7, 'a')",
         "CREATE TEMP TABLE mine(x)",
@@ -127,19 +173,30 @@ def test_they_answer_as_on_sqlite3(connection: dbapi.Connection, name: str) -> N
         theirs.close()
 
 
-@pytest.mark.parametrize("call", ["last_insert_rowid()", "Changes ( )", "total_changes()"])
-@pytest.mark.parametrize("create", ["CREATE VIEW", "create temp view", "CREATE TEMPORARY VIEW IF NOT EXISTS"])
-def test_a_view_may_not_hide_them(connection: dbapi.Connection, create: str, call: str) -> None:
-    with pytest.raises(dbapi.NotSupportedError, match="Call it in the query"):
-        connection.execute(f"{create} latest AS SELECT {call}")
+def test_a_triggers_steps_count_at_read_committed(site) -> None:
+    site.plain.executescript("""
+        CREATE TABLE sale(id INTEGER PRIMARY KEY, item);
+        CREATE TABLE tally(item PRIMARY KEY, n);
+        CREATE TRIGGER sold AFTER INSERT ON sale WHEN changes() BEGIN
+            UPDATE tally SET n = n + 1 WHERE item = new.item;
+            INSERT INTO tally SELECT new.item, 1 WHERE changes() = 0;
+        END""")
+    ours = site.begin("INSERT INTO tally VALUES ('a', 0), ('z', 0)", "INSERT INTO sale(item) VALUES ('a'), ('b')")
+    ours.execute("INSERT INTO sale(item) VALUES ('c'), ('a')")
+    site.rows("INSERT INTO unrelated VALUES (4)")
+    ours.execute("COMMIT")
+    assert site.rows("SELECT item, n FROM tally ORDER BY item") == [("a", 2), ("b", 1), ("c", 1), ("z", 0)]
 
 
-def test_what_only_resembles_such_a_view_is_accepted(connection: dbapi.Connection) -> None:
-    connection.execute("CREATE TABLE view(name varchar(9), earlier DEFAULT (changes()))")
-    connection.execute("CREATE TRIGGER view AFTER DELETE ON view BEGIN SELECT changes(); END")
-    connection.execute("CREATE VIEW changes(name) AS SELECT 'changes()' FROM view")
-    connection.execute("INSERT INTO view(name) VALUES ('a')")
-    assert connection.execute("SELECT * FROM changes").fetchall() == [("changes()",)]
+@pytest.mark.parametrize(("protocol", "sent"), [(9, 2), (10, ~2)])
+def test_only_a_cluster_that_knows_how_is_asked_to_set_the_count(config, monkeypatch, protocol, sent) -> None:
+    monkeypatch.setattr("tests.support.direct_node.NEWEST", protocol)
+    with closing(DirectNode(config)) as node, closing(dbapi.connect(config, node=node)) as connection:
+        connection.execute("CREATE TABLE t(x)")
+        connection.execute("CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT changes(); END")
+        connection.execute("INSERT INTO t VALUES (1), (2)")
+        connection.execute("INSERT INTO t VALUES (3)")
+        assert node.submitted[-1].statements[-1].counts.changes == sent
 
 
 class TestATransactionThatIsRunAgain:
