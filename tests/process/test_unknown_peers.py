@@ -163,6 +163,8 @@ def test_a_node_with_a_wrong_secret_stays_outside_and_is_told_why(new_cluster: N
         node.start()
     cluster.wait_leader()
     wait_until("it has caught up, and so may serve its file", lambda: (outsider.status() or {}).get("ready"))
+    # A file that no entry has changed looks like a lost one at the next start. The switch of protocol changes it.
+    wait_until("its file is not blank", lambda: outsider.status()["protocol"]["used"] > 1)
     outsider.stop()
     outsider.settings["OPTIONS"]["secret"] = "another secret, long enough as well"
     outsider.settings["OPTIONS"]["reads"] = "local"
