@@ -727,6 +727,9 @@ class Executor:
         undone: bool = True,
     ) -> Result:
         adapted = self._adapted(sql, parameters)
+        if writes and not transaction.has_written:
+            with suppress(apsw.Error):  # which the write itself reports
+                self._readers.check_schema()
         counts = self._counts(sql, classified, writes=writes)
         try:
             return transaction.execute(

@@ -447,6 +447,11 @@ class Readers:
         with self.lock:  # The services call this without the lock, while another thread may be draining a stream.
             return self._pool.schema.get(lambda: self.idle().connection)
 
+    def check_schema(self) -> None:
+        """Discard the cached view of the schema if another process has changed the schema."""
+        if self.schema().cookie != self.current().connection.pragma("schema_version"):
+            self.forget_schema()
+
     def forget_schema(self) -> None:
         """Discard the cached view of the schema, after the schema has changed."""
         self._pool.schema.forget()

@@ -13,6 +13,7 @@ import apsw
 
 from ..determinism.connections import Snapshot, SQLiteConnection, open_reader
 from ..determinism.functions import Registrar
+from ..entry import Counts
 from ..free_space import use_best_temporary_folder
 from ..sql.direct_writes import KnownSchema
 
@@ -124,8 +125,11 @@ class ReaderPool:
         """Return a connection to the pool. Close it if ``reuse`` is false or it has temporary or attached tables."""
         if isinstance(connection, SQLiteConnection):
             connection.snapshot = None
-        if reuse and isinstance(connection, SQLiteConnection) and not connection.private:
+            # The garbage collector clears the weak references to the reader of a Connection that was never closed.
+            reuse = reuse and not connection.private and connection in self._opened
+        if reuse and isinstance(connection, SQLiteConnection):
             try:
+                connection.counters.continue_from(Counts(0, 0, 0))
                 if connection.in_transaction:
                     connection.execute("ROLLBACK")
                 # A partly read cursor keeps a snapshot open, which the next borrower's statements would then see.

@@ -57,25 +57,11 @@ READS: Final = _LOGICAL_READS | {
 LOGICAL: Final = REPLICATED | _LOGICAL_READS
 """The pragmas whose table-valued functions give the same result on every node, and so may be used in a write."""
 
-HARMLESS: Final = frozenset(
-    {
-        "automatic_index",
-        "busy_timeout",
-        "cache_size",
-        "cache_spill",
-        "cell_size_check",
-        "checkpoint_fullfsync",
-        "fullfsync",
-        "mmap_size",
-        "read_uncommitted",
-        "shrink_memory",
-        "soft_heap_limit",
-        "synchronous",
-        "temp_store",
-        "threads",
-        "wal_autocheckpoint",
-    }
-)
+_HARMLESS: Final = """
+    automatic_index busy_timeout cache_size cache_spill cell_size_check checkpoint_fullfsync fullfsync mmap_size
+    read_uncommitted shrink_memory soft_heap_limit synchronous temp_store threads wal_autocheckpoint
+"""
+HARMLESS: Final = frozenset(_HARMLESS.split())
 """The pragmas that tune one connection, as is usual in an `init_command`.
 
 Such pragmas run on the reader, and change neither results nor the file. `synchronous` and `wal_autocheckpoint` have

@@ -5,6 +5,7 @@ Each statement may run on another connection of SQLite's, and a transaction may 
 
 from __future__ import annotations
 
+import gc
 import sqlite3
 from contextlib import closing
 from typing import Any
@@ -197,6 +198,33 @@ def test_only_a_cluster_that_knows_how_is_asked_to_set_the_count(config, monkeyp
         connection.execute("INSERT INTO t VALUES (1), (2)")
         connection.execute("INSERT INTO t VALUES (3)")
         assert node.submitted[-1].statements[-1].counts.changes == sent
+
+
+def test_a_view_does_not_show_the_counters_of_a_closed_connection(connect) -> None:
+    with closing(connect()) as earlier:
+        for sql in (*SCHEMA, f"CREATE VIEW latest AS {ASK}", "INSERT INTO parent VALUES (7, 'a')"):
+            earlier.execute(sql)
+        assert earlier.execute("SELECT * FROM latest").fetchall() == [(7, 1, 1)]
+    assert connect().execute("SELECT * FROM latest").fetchall() == [(0, 0, 0)]
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+def test_they_answer_after_an_unclosed_connection_was_collected(connect, node: DirectNode) -> None:
+    cycle: list[Any] = [dbapi.connect(node.config, node=node)]
+    cycle[0].execute("SELECT 1").fetchall()
+    cycle.append(cycle)
+    del cycle
+    gc.collect()
+    assert connect().execute(ASK).fetchall() == [(0, 0, 0)]
+
+
+def test_a_transaction_notices_a_trigger_that_another_process_has_created(connection, node: DirectNode) -> None:
+    for sql in (*SCHEMA, "INSERT INTO parent VALUES (7, 'a')"):
+        connection.execute(sql)
+    node.foreign(f"CREATE TRIGGER g BEFORE INSERT ON pair BEGIN {KEEP}; END")
+    for sql in ("BEGIN", "INSERT INTO pair VALUES ('a', 1)", "COMMIT"):
+        connection.execute(sql)
+    assert connection.execute("SELECT * FROM child").fetchall() == [(7, 1, 1)]
 
 
 class TestATransactionThatIsRunAgain:
