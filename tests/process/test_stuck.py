@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -160,9 +161,17 @@ def test_a_write_for_which_nobody_has_room_fails_for_its_author_and_the_group_go
     for disk in disks:
         os.truncate(disk.filler, disk.filler.stat().st_size - 3 * 2**20)
     create_once_admitted(cluster[0], "before")
-    with pytest.raises(RemoteError, match=r"no room.* MiB are free") as caught:
-        cluster[0].attach().call("sql", query=INDEX, wait=60)
-    assert caught.value.kind == "WriteAborted"
+    author = cluster[0].attach()
+
+    def failure_once_admitted() -> RemoteError | None:
+        """A report from the moment when the disks were quite full may still arrive, and make the leader refuse."""
+        with pytest.raises(RemoteError) as caught:
+            author.call("sql", query=INDEX, wait=60)
+        return None if (caught.value.kind, caught.value.reason) == ("Unavailable", "full") else caught.value
+
+    failure = wait_until("the leader admits the statement", failure_once_admitted)
+    assert failure.kind == "WriteAborted"
+    assert re.search(r"no room.* MiB are free", str(failure))
     cluster.converge()
     for node in cluster.nodes:
         create_once_admitted(node, f"{node}")
