@@ -219,6 +219,29 @@ def test_the_counters_pass_from_statement_to_statement(client: Client, way: str)
     assert "queue" in way or results[-1]["values"] == [[10, 1]]
 
 
+@pytest.mark.parametrize("way", ["request", "request?transaction"])
+@pytest.mark.parametrize("is_new", [False, True])
+def test_the_counters_reach_views_and_triggers(client: Client, way: str, is_new: bool) -> None:
+    schema = [
+        "CREATE TABLE t(id INTEGER PRIMARY KEY, x)",
+        "CREATE TABLE seen(x DEFAULT (changes()))",
+        "CREATE VIEW latest AS SELECT 10 * last_insert_rowid() + changes() AS x",
+        "CREATE TRIGGER g BEFORE DELETE ON t BEGIN INSERT INTO seen SELECT x FROM latest; END",
+    ]
+    if not is_new:
+        client.execute(*schema)
+    results = client.post(
+        f"/db/{way}",
+        *(schema if is_new else []),
+        "INSERT INTO t VALUES(7, 0), (8, 0)",
+        "SELECT x FROM latest",
+        "DELETE FROM t WHERE id = 7",
+        "INSERT INTO seen DEFAULT VALUES",
+    ).results
+    assert results[-3]["values"] == [[82]]
+    assert client.rows("SELECT x FROM seen") == [[82], [1]]
+
+
 def test_timings_and_the_index_stand_behind_the_results(city: Client) -> None:
     answer = city.post("/db/execute?timings&raft_index", ULM).json
     assert list(answer) == ["results", "time", "raft_index"]
