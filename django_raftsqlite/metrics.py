@@ -172,16 +172,10 @@ FIGURES: tuple[Figure, ...] = (
         "Committed log entries that the member has not applied yet, as far as this node knows.",
         lambda m: m["lag"],
     ),
-    _catch_up_gauge(
-        "member_copy_bytes",
-        "Size of the copy of the database that the member is receiving.",
-        "size",
-    ),
+    _catch_up_gauge("member_copy_bytes", "Size of the copy of the database that the member is receiving.", "size"),
     _catch_up_gauge("member_copy_received_bytes", "How much of that copy the member has.", "bytes"),
     _catch_up_gauge(
-        "member_catch_up_seconds",
-        "How long the member still needs for its copy, or for the log.",
-        "seconds",
+        "member_catch_up_seconds", "How long the member still needs for its copy, or for the log.", "seconds"
     ),
     _member_gauge(
         "member_round_trip_seconds",

@@ -8,6 +8,7 @@ from __future__ import annotations
 import warnings
 
 from ..sqlite.entry import Counts
+from ..sqlite.sql.classify import may_count
 from .waiting.warning import caller
 
 
@@ -58,14 +59,18 @@ class Counting:
 
     def __init__(self) -> None:
         self.inserted: Inserted | None = None
-        self.changes = 0
-        self.total = 0
+        self.changes = self.total = 0
+        self._omits_rows = False
 
     def wrote(self, rowcount: int, inserted: Inserted | None) -> None:
-        """Record a finished INSERT, UPDATE or DELETE. ``rowcount`` is 0 if the statement failed."""
-        self.changes = rowcount
+        """Record a finished INSERT, UPDATE or DELETE."""
+        self.changes, self._omits_rows = rowcount, False
         self.total += rowcount
         self.inserted = inserted or self.inserted
+
+    def failed(self, *, may_keep_rows: bool) -> None:
+        """Record a failed INSERT, UPDATE or DELETE, whose error does not say how many rows it has kept."""
+        self.changes, self._omits_rows = 0, may_keep_rows
 
     def continue_from(self, counts: Counts) -> None:
         """Take over the counters of an earlier connection."""
@@ -76,6 +81,9 @@ class Counting:
 
         The last rowid then counts as read by the application, so a revalidation may no longer change that rowid.
         """
+        if self._omits_rows and may_count(sql):
+            why = "changes() and last_insert_rowid() omit the rows that FAIL has kept. Query the table instead"
+            warnings.warn(f"{caller()}: {why}", RuntimeWarning, stacklevel=2)
         if self.inserted is not None and "last_insert_rowid" in sql.lower():
             self.inserted.warn_if_unsafe()
         return Counts(0 if self.inserted is None else self.inserted.observe(), self.changes, self.total)

@@ -496,7 +496,7 @@ class Executor:
                 lambda seconds: submit(timeout=seconds), deadline.limits, deadline.for_write_lock()
             )
         except StatementError as error:
-            self.counting.changes = 0
+            self._count_failure(sql, classified, error.keeps)
             self._warn_if_long(sql, began)
             raise from_statement(error) from error
         except BaseException as error:
@@ -562,6 +562,11 @@ class Executor:
         counts = self.counting.counts(sql + self._readers.schema().counting if reacts else sql)
         is_set = reacts and protocol >= SET_CHANGES_SINCE and "changes" in self._readers.schema().counting.lower()
         return counts._replace(changes=~counts.changes) if is_set else counts
+
+    def _count_failure(self, sql: str, classified: Classified, is_violation: bool) -> None:
+        if classified.dml:
+            may_keep_rows = is_violation and (has_keyword(sql, "FAIL") or self._readers.schema().has_fail)
+            self.counting.failed(may_keep_rows=may_keep_rows)
 
     def _written(self, result: Result, classified: Classified, inserted: Inserted | None) -> Answer:
         answer = _answer(result)
@@ -736,8 +741,7 @@ class Executor:
                 sql, adapted, writes=writes, undone=undone, counts=counts, nowait=classified.nowait
             )
         except Exception as error:
-            if classified.dml:
-                self.counting.changes = 0
+            self._count_failure(sql, classified, isinstance(error, IntegrityError))
             if self._readers.current().private and "no such table" in str(error):
                 raise NotSupportedError(
                     f"{error}; temporary and attached tables exist on this connection only and cannot be used after"

@@ -80,6 +80,11 @@ PROGRAMS = {
         "INSERT INTO parent VALUES (0, 'again')",
         ASK,
     ),
+    "after a definition that failed": (
+        "INSERT INTO parent VALUES (7, 'a'), (8, 'b')",
+        "CREATE UNIQUE INDEX one ON parent(length(name))",
+        ASK,
+    ),
     "in a trigger and in a column's default": (
         "INSERT INTO parent VALUES (7, 'a'), (8, 'b')",
         "CREATE TABLE asks(x, rowid_before DEFAULT (last_insert_rowid()), changes_before DEFAULT (changes()))",
@@ -172,6 +177,31 @@ def test_they_answer_as_on_sqlite3(connection: dbapi.Connection, name: str) -> N
         assert answers(connection, PROGRAMS[name]) == answers(theirs, PROGRAMS[name])
     finally:
         theirs.close()
+
+
+@pytest.mark.parametrize("begin", ["SELECT 1", "BEGIN"])
+@pytest.mark.parametrize(
+    ("definition", "verb"),
+    [
+        ("CREATE TABLE t(x UNIQUE)", "INSERT OR FAIL"),
+        ("CREATE TABLE t(x UNIQUE ON CONFLICT FAIL)", "INSERT"),
+        (
+            "CREATE TABLE t(x);"
+            "CREATE TRIGGER g BEFORE INSERT ON t WHEN new.x IN t BEGIN SELECT RAISE(FAIL, 'again'); END",
+            "INSERT",
+        ),
+    ],
+)
+def test_they_warn_that_they_omit_the_rows_which_a_failed_write_kept(connection, definition, verb, begin) -> None:
+    connection.executescript(definition)
+    connection.execute(begin)
+    with pytest.raises(dbapi.IntegrityError):
+        connection.execute(f"{verb} INTO t VALUES (1), (2), (1)")
+    assert connection.execute("SELECT count(*) FROM t").fetchall() == [(2,)]
+    with pytest.warns(RuntimeWarning, match="omit the rows that FAIL has kept"):
+        assert connection.execute("SELECT changes()").fetchall() == [(0,)]
+    connection.execute("INSERT INTO t VALUES (3)")
+    assert connection.execute("SELECT changes(), last_insert_rowid()").fetchall() == [(1, 3)]
 
 
 def test_a_triggers_steps_count_at_read_committed(site) -> None:
