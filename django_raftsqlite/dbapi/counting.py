@@ -60,30 +60,26 @@ class Counting:
     def __init__(self) -> None:
         self.inserted: Inserted | None = None
         self.changes = self.total = 0
-        self._omits_rows = False
+        self.may_omit_rows = False  # those that a failed statement has kept
 
     def wrote(self, rowcount: int, inserted: Inserted | None) -> None:
         """Record a finished INSERT, UPDATE or DELETE."""
-        self.changes, self._omits_rows = rowcount, False
+        self.changes, self.may_omit_rows = rowcount, False
         self.total += rowcount
         self.inserted = inserted or self.inserted
-
-    def failed(self, *, may_keep_rows: bool) -> None:
-        """Record a failed INSERT, UPDATE or DELETE, whose error does not say how many rows it has kept."""
-        self.changes, self._omits_rows = 0, may_keep_rows
 
     def continue_from(self, counts: Counts) -> None:
         """Take over the counters of an earlier connection."""
         self.inserted, self.changes, self.total = Inserted(counts.rowid), counts.changes, counts.total
 
-    def counts(self, sql: str = "") -> Counts:
-        """Return the current counters, for the ``sql`` that may read them.
+    def counts(self, sql: str = "", definitions: str = "") -> Counts:
+        """Return the current counters, for the ``sql`` that may read them, itself or through ``definitions``.
 
         The last rowid then counts as read by the application, so a revalidation may no longer change that rowid.
         """
-        if self._omits_rows and may_count(sql):
-            why = "changes() and last_insert_rowid() omit the rows that FAIL has kept. Query the table instead"
+        if self.may_omit_rows and "changes" in sql.lower() and may_count(sql):
+            self.may_omit_rows, why = False, "changes() omits any rows that FAIL has kept. Query the table instead"
             warnings.warn(f"{caller()}: {why}", RuntimeWarning, stacklevel=2)
-        if self.inserted is not None and "last_insert_rowid" in sql.lower():
+        if self.inserted is not None and "last_insert_rowid" in (sql + definitions).lower():
             self.inserted.warn_if_unsafe()
         return Counts(0 if self.inserted is None else self.inserted.observe(), self.changes, self.total)

@@ -34,7 +34,7 @@ from ..sqlite.sql import pragmas
 from ..sqlite.sql.classify import Classified, Kind, classify, classify_read, may_count, private_names
 from ..sqlite.sql.direct_writes import Schema
 from ..sqlite.tables import read_base, read_protocol
-from ..sqlite.text import DEFINING, DML, has_keyword, masked, statements, target_table, traits
+from ..sqlite.text import DEFINING, DML, has_keyword, masked, statements, target_table, traits, uses_fail
 from .capabilities import refuse_if_members_differ
 from .counting import Counting, Inserted
 from .errors import from_reader, from_statement, operational
@@ -559,14 +559,14 @@ class Executor:
         if writes and (protocol := read_protocol(self._readers.current().connection)) < COUNTS_SINCE:
             return None
         reacts = writes and target_table(sql).lower() in self._readers.schema().reacting
-        counts = self.counting.counts(sql + self._readers.schema().counting if reacts else sql)
+        counts = self.counting.counts(sql, self._readers.schema().counting if reacts else "")
         is_set = reacts and protocol >= SET_CHANGES_SINCE and "changes" in self._readers.schema().counting.lower()
         return counts._replace(changes=~counts.changes) if is_set else counts
 
     def _count_failure(self, sql: str, classified: Classified, is_violation: bool) -> None:
         if classified.dml:
-            may_keep_rows = is_violation and (has_keyword(sql, "FAIL") or self._readers.schema().has_fail)
-            self.counting.failed(may_keep_rows=may_keep_rows)
+            may_keep = is_violation and (uses_fail(sql) or target_table(sql) in self._readers.schema().failing)
+            self.counting.changes, self.counting.may_omit_rows = 0, may_keep
 
     def _written(self, result: Result, classified: Classified, inserted: Inserted | None) -> Answer:
         answer = _answer(result)

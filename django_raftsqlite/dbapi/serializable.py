@@ -166,12 +166,7 @@ class SerializableTransaction(Transaction):
     # ---- the write session
 
     def write(
-        self,
-        pragmas: Mapping[str, int],
-        *,
-        reason: str,
-        nowait: bool = False,
-        unless_empty: Statement | None = None,
+        self, pragmas: Mapping[str, int], *, reason: str, nowait: bool = False, unless_empty: Statement | None = None
     ) -> None:
         """Take the write lease and begin a write session, if all earlier reads still give the same results.
 

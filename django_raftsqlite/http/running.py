@@ -7,14 +7,14 @@ from concurrent.futures import Future
 from contextlib import contextmanager, nullcontext, suppress
 from copy import copy
 from functools import partial
-from itertools import chain, groupby
+from itertools import groupby
 
 from ..common.clock import monotonic
 from ..common.interruptions import InternalTimeoutError, is_done, raise_if_interruption
 from ..exceptions import CommitOutcomeUnknown, WriteAborted
 from ..gateway import Connection, Counts, Ended, Gateway, Result, may_count
 from ..gateway.batches import Answer, Limit, count_dropped, ended_after, run, run_together
-from ..sqlite.text import has_keyword, traits
+from ..sqlite.text import traits
 from .answers import MISTAKES, OUTAGES, StatementOutcome, Table, Written, encode_rows, logged, types_of
 from .credentials import Hidden, masked, needs_permission
 from .limits import MAX_WAIT_SECONDS, SLOWEST, OverLimit, Refused, Room, overdue, time_limit
@@ -28,7 +28,6 @@ from .statements import Checked, describe
 from .workers import in_worker
 
 _ORPHANS = "PRAGMA foreign_key_check"
-_COUNTING = "SELECT sql FROM sqlite_schema WHERE sql LIKE '%changes%' OR sql LIKE '%last_insert_rowid%'"
 
 
 class Numbers:
@@ -75,6 +74,7 @@ class RequestRunner:
         self._returned = Room(of_writes=True)
         self._fresh = False
         self._counts = Counts(0, 0, 0)
+        self._counting: set[str] = set()  # the checked statements that read the counters
         self._timeout = min(options.timeout or node.config.timeout + size / SLOWEST, MAX_WAIT_SECONDS)
 
     def units(self, asked: Sequence[ClientStatement]) -> list[Unit]:
@@ -247,6 +247,7 @@ class RequestRunner:
                 self._node.batches.flush(self._timeout)
                 self._node.read_barrier(timeout=self._timeout)
                 checked = check()
+        self._counting |= {p.sql for p, c in zip(planned, checked, strict=True) if c.counts or may_count(p.sql)}
         answers: Iterator[Checked] = iter(checked)
         for unit in units:
             each = [next(answers) for _ in unit.parts]
@@ -270,15 +271,12 @@ class RequestRunner:
         """Run units in order, without a common transaction."""
         told: list[StatementOutcome] = []
         pairs = zip(units, list(self._checked(units, together=False)), strict=True)
-        texts = chain(*self._node.rows(_COUNTING), *(unit.parts for unit in units))
-        counting = list(filter(may_count, texts))
-        in_view = any(has_keyword(sql, "VIEW") for sql in counting)
 
         def way(pair: tuple[Unit, Refused | None]) -> tuple[bool, bool, bool, int]:
             unit, refusal = pair
             # Only `transact` passes `last_insert_rowid()` and `changes()` on from unit to unit.
-            counted = bool(counting) and any(traits(part).dml or may_count(part) for part in unit.parts)
-            transacts = counted or (in_view if unit.reads else unit.unbounded)
+            counted = bool(self._counting) and any(traits(part).dml or part in self._counting for part in unit.parts)
+            transacts = counted or (unit.unbounded and not unit.reads)
             # Rows share one log entry only as long as nothing else, such as CREATE TABLE, is in their batch.
             shares = unit.reads or (len(unit.parts) == 1 and traits(unit.parts[0]).dml)
             return refusal is not None, transacts, unit.reads, 0 if shares and not transacts else id(unit)

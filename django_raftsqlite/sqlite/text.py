@@ -164,6 +164,11 @@ def replaces(sql: str) -> bool:
     return "REPLACE" in sql.upper() and _REPLACE.search(masked(sql)) is not None
 
 
+def uses_fail(sql: str) -> bool:
+    """Return whether a write or a definition resolves conflicts by FAIL, which keeps a statement's earlier rows."""
+    return "FAIL" in sql.upper() and bool(re.search(r"\b(OR|CONFLICT|RAISE\s*\()\s*FAIL\b", masked(sql).upper()))
+
+
 def has_keyword(sql: str, keyword: str) -> bool:
     """Return whether a text has an upper-case keyword outside of strings, longer or quoted names, and comments."""
     return keyword in sql.upper() and re.search(rf"(?<![\w$:@]){keyword}(?![\w$])", masked(sql).upper()) is not None

@@ -24,7 +24,7 @@ from ..entry import RowLock
 from ..lock_modes import KEY, LOCKED, SHARED, WHOLE
 from ..service_tables import NOT_DERIVED
 from ..tables import DEFINITIONS, load_number, read_protocol
-from ..text import DML, Token, folded, has_keyword, replaces, target_table, tokens, traits
+from ..text import DML, Token, folded, replaces, target_table, tokens, traits, uses_fail
 from ..text import names as names_in
 from .classify import Classified, may_count
 from .expressions import COSTLY, SEARCHING, any_long, is_bounded
@@ -71,7 +71,7 @@ class Schema:
     - ``indirect`` holds the views, virtual tables and functions through which a SELECT may read unnamed tables.
     - ``parents`` maps a table to those that it refers to, and ``cascades`` to those on which its foreign keys act.
     - ``spreading`` holds the tables and views whose writes may change other tables, apart from our derived ones.
-    - ``has_fail`` says whether a definition resolves a conflict by FAIL, which keeps a statement's earlier rows.
+    - ``failing`` holds the tables whose constraints or triggers resolve a conflict by FAIL.
     """
 
     definitions: int | None
@@ -87,7 +87,7 @@ class Schema:
     spreading: frozenset[str]
     parents: dict[str, list[str]]
     cascades: dict[str, list[str]]
-    has_fail: bool
+    failing: frozenset[str]
 
     def table_locks(self, sql: str) -> list[RowLock]:
         """Return a lock on each table that a direct write can change, or to whose rows it can refer."""
@@ -241,7 +241,7 @@ def _read(connection: SQLiteConnection, known: KnownSchema) -> Schema:
         spreading,
         _grouped((child, parent) for parent, child, *_ in references),
         _grouped(acting),
-        any(has_keyword(sql, "FAIL") for _, _, sql in rows),
+        frozenset(folded(table) for _, table, sql in stored if uses_fail(sql)),
     )
 
 

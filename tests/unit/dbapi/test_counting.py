@@ -192,16 +192,24 @@ def test_they_answer_as_on_sqlite3(connection: dbapi.Connection, name: str) -> N
         ),
     ],
 )
-def test_they_warn_that_they_omit_the_rows_which_a_failed_write_kept(connection, definition, verb, begin) -> None:
+def test_changes_warns_that_it_omits_the_rows_which_a_failed_write_kept(connection, definition, verb, begin) -> None:
     connection.executescript(definition)
     connection.execute(begin)
     with pytest.raises(dbapi.IntegrityError):
         connection.execute(f"{verb} INTO t VALUES (1), (2), (1)")
     assert connection.execute("SELECT count(*) FROM t").fetchall() == [(2,)]
-    with pytest.warns(RuntimeWarning, match="omit the rows that FAIL has kept"):
+    with pytest.warns(RuntimeWarning, match="omits any rows that FAIL has kept"):
         assert connection.execute("SELECT changes()").fetchall() == [(0,)]
     connection.execute("INSERT INTO t VALUES (3)")
     assert connection.execute("SELECT changes(), last_insert_rowid()").fetchall() == [(1, 3)]
+
+
+@pytest.mark.filterwarnings("error")
+def test_changes_does_not_warn_after_a_write_that_kept_nothing(connection: dbapi.Connection) -> None:
+    connection.executescript("CREATE TABLE t(fail UNIQUE); CREATE TABLE other(x UNIQUE ON CONFLICT FAIL)")
+    with pytest.raises(dbapi.IntegrityError):
+        connection.execute("INSERT INTO t(fail) VALUES (1), (2), (1)")
+    assert connection.execute("SELECT changes(), count(*) FROM t").fetchall() == [(0, 0)]
 
 
 def test_a_triggers_steps_count_at_read_committed(site) -> None:

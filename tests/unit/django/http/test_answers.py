@@ -242,6 +242,26 @@ def test_the_counters_reach_views_and_triggers(client: Client, way: str, is_new:
     assert client.rows("SELECT x FROM seen") == [[82], [1]]
 
 
+def test_counters_in_the_schema_leave_other_requests_as_they_are(client: Client) -> None:
+    client.execute(
+        "CREATE TABLE t(x UNIQUE)",
+        "CREATE VIEW latest AS SELECT changes()",
+        "CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT last_insert_rowid(); END",
+    )
+    asked = ("INSERT OR FAIL INTO t VALUES(1), (2), (1)", "SELECT x FROM t")
+    failed, read = client.post("/db/request?qualify_columns", *asked).results
+    assert "UNIQUE" in failed["error"]
+    assert (read["columns"], read["values"]) == (["t.x"], [[1], [2]])
+
+
+def test_a_request_that_reads_the_counters_keeps_nothing_of_a_failed_write(client: Client) -> None:
+    client.execute("CREATE TABLE t(x UNIQUE)")
+    asked = ("INSERT OR FAIL INTO t VALUES(1), (2), (1)", "SELECT changes(), count(*) FROM t")
+    failed, read = client.post("/db/request", *asked).results
+    assert "UNIQUE" in failed["error"]
+    assert read["values"] == [[0, 0]]
+
+
 def test_timings_and_the_index_stand_behind_the_results(city: Client) -> None:
     answer = city.post("/db/execute?timings&raft_index", ULM).json
     assert list(answer) == ["results", "time", "raft_index"]
