@@ -178,7 +178,9 @@ class Executor:
         home = self._readers.home or self._readers.current()
         try:
             classified = classify(home.connection, sql)
-            if self.counting.total and classified.kind is Kind.READ and self._readers.schema().may_hide_counting(sql):
+            may_differ = classified.kind is Kind.READ and (self.counting.total or self.transaction is not None)
+            is_new = self.transaction is not None and self.transaction.defines_counting
+            if may_differ and (is_new or self._readers.schema().may_hide_counting(sql)):
                 classified = replace(classified, counting=True)
         except Exception as error:
             raise_if_interruption(error)

@@ -16,6 +16,7 @@ from ..node.api import Ended, LeaseLost, LockTimeouts, Node, Urgency, WriteSessi
 from ..sqlite.entry import Base, Counts, Fence, NewIds, Parameters, Result, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.service_tables import CREATES_NOTICES
+from ..sqlite.sql.classify import may_count
 from ..sqlite.tables import read_base
 from ..sqlite.text import quoted
 from .activity import Activity
@@ -83,7 +84,8 @@ class Transaction(ABC):
         self.seen: Base | None = None
         self.reads = 0
         self.lost: BaseException | None = None
-        self.over = self.defines = self.defer_foreign_keys = self._depends_on_schema_change = False
+        self.over = self.defer_foreign_keys = False
+        self.defines = self.defines_counting = self._depends_on_schema_change = False
         self.inserted: Inserted | None = None
         self.at_end: list[Callable[[], object]] = []
         self.successor: Transaction | None = None
@@ -135,7 +137,7 @@ class Transaction(ABC):
 
     def note_schema_change(self, sql: str) -> None:
         """Record that a statement has changed the schema."""
-        self.defines = True
+        self.defines, self.defines_counting = True, self.defines_counting or may_count(sql)
         self._depends_on_schema_change |= not sql.startswith(CREATES_NOTICES)
 
     def hand_over(self, successor: Transaction) -> Transaction:

@@ -12,7 +12,7 @@ from typing import Any
 import apsw
 
 from ..common.clock import monotonic
-from ..gateway import DatabaseFile, Gateway, SQLiteConnection, from_reader
+from ..gateway import Counts, DatabaseFile, Gateway, SQLiteConnection, from_reader
 from ..sqlite.text import quoted, renamed
 from .answers import Piece, StatementOutcome, Table, encode_rows, is_of_the_statement, kept, types_of
 from .credentials import Hidden, refuse_implicit_joins
@@ -30,7 +30,7 @@ _VIEW = f"CREATE TEMP VIEW IF NOT EXISTS {quoted(LISTED)} AS SELECT * FROM main.
 
 
 def read(
-    node: Gateway, units: Sequence[Unit], options: Options, hidden: Hidden, room: Room
+    node: Gateway, units: Sequence[Unit], options: Options, hidden: Hidden, room: Room, *, counts: Counts
 ) -> tuple[list[StatementOutcome], Room]:
     """Run reads, which all see one state of the database. Return their outcomes, and the room that is left.
 
@@ -39,7 +39,7 @@ def read(
     told: list[StatementOutcome] = []
     pieces: list[Piece] = []
     items: Iterator[bytes | tuple[StatementOutcome, Room]] = in_worker(
-        node, _read, units, options, hidden, room, seconds=time_limit(options.longest)
+        node, _read, units, options, hidden, room, counts=counts, seconds=time_limit(options.longest)
     )
     try:
         for item in items:
@@ -57,13 +57,21 @@ def read(
 
 
 def _read(
-    file: DatabaseFile, units: Sequence[Unit], options: Options, hidden: Hidden, room: Room, *, seconds: float
+    file: DatabaseFile,
+    units: Sequence[Unit],
+    options: Options,
+    hidden: Hidden,
+    room: Room,
+    *,
+    counts: Counts,
+    seconds: float,
 ) -> Iterator[Allowed | bytes | tuple[StatementOutcome, Room]]:
     """Yield for each unit the pieces of its rows, and then its outcome."""
     with closing(file.open_reader()) as connection:
         # SQLite needs a place for a second database to write one by VACUUM INTO.
         connection.limit(apsw.SQLITE_LIMIT_ATTACHED, 0)
         connection.limit(apsw.SQLITE_LIMIT_LENGTH, MOST_ANSWER)
+        connection.counters.continue_from(counts)
         connection.execute("BEGIN")
         connection.execute("SELECT 1 FROM sqlite_schema").fetchone()
         select = partial(_select, connection, options=options, hidden=hidden, room=room)

@@ -74,7 +74,6 @@ class RequestRunner:
         self._returned = Room(of_writes=True)
         self._fresh = False
         self._counts = Counts(0, 0, 0)
-        self._counting: set[str] = set()  # the checked statements that read the counters
         self._timeout = min(options.timeout or node.config.timeout + size / SLOWEST, MAX_WAIT_SECONDS)
 
     def units(self, asked: Sequence[ClientStatement]) -> list[Unit]:
@@ -96,7 +95,7 @@ class RequestRunner:
         if not self._fresh:  # after a write, this node has all that came before it
             catch_up(self._node, self._options, self._timeout)
             self._fresh = True
-        told, self._room = read(self._node, units, self._options, self._hidden, self._room)
+        told, self._room = read(self._node, units, self._options, self._hidden, self._room, counts=self._counts)
         return told
 
     def run(self, units: Sequence[Unit], *, tables: bool) -> list[StatementOutcome]:
@@ -247,7 +246,6 @@ class RequestRunner:
                 self._node.batches.flush(self._timeout)
                 self._node.read_barrier(timeout=self._timeout)
                 checked = check()
-        self._counting |= {p.sql for p, c in zip(planned, checked, strict=True) if c.counts or may_count(p.sql)}
         answers: Iterator[Checked] = iter(checked)
         for unit in units:
             each = [next(answers) for _ in unit.parts]
@@ -271,11 +269,12 @@ class RequestRunner:
         """Run units in order, without a common transaction."""
         told: list[StatementOutcome] = []
         pairs = zip(units, list(self._checked(units, together=False)), strict=True)
+        counts = any(may_count(part) for unit in units for part in unit.parts)
 
         def way(pair: tuple[Unit, Refused | None]) -> tuple[bool, bool, bool, int]:
             unit, refusal = pair
             # Only `transact` passes `last_insert_rowid()` and `changes()` on from unit to unit.
-            counted = bool(self._counting) and any(traits(part).dml or part in self._counting for part in unit.parts)
+            counted = counts and any(traits(part).dml or may_count(part) for part in unit.parts)
             transacts = counted or (unit.unbounded and not unit.reads)
             # Rows share one log entry only as long as nothing else, such as CREATE TABLE, is in their batch.
             shares = unit.reads or (len(unit.parts) == 1 and traits(unit.parts[0]).dml)
@@ -311,6 +310,10 @@ class RequestRunner:
         except WriteAborted as error:  # nothing of them was kept
             given = [error] * len(asked)
         self._fresh |= not all(isinstance(answer, MISTAKES) for answer in given)
+        for (sql, _), answer in zip(asked, given, strict=False):
+            if traits(sql).dml:  # a later read may ask through a view
+                rows, rowid = (0, None) if isinstance(answer, Exception) else (answer.rowcount, answer.lastrowid)
+                self._counts = Counts(self._counts.rowid if rowid is None else rowid, rows, self._counts.total + rows)
         answers, seconds = iter(given), (monotonic() - began) / len(units)
         told = []
         for unit in units:

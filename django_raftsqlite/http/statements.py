@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 
 import apsw
 
-from ..gateway import PREFIX, DatabaseFile, SQLiteConnection, may_count
+from ..gateway import PREFIX, DatabaseFile, SQLiteConnection
 from ..sqlite.sql import pragmas
 from ..sqlite.text import CONTROL, DEFINING, tokens, traits
 from .credentials import NOTHING, Hidden, named_table, refuse_implicit_joins
@@ -55,7 +55,6 @@ _PHYSICAL: Final = frozenset({"bytecode", "dbstat", "sqlite_dbpage", "sqlite_stm
 """Tables that show pages, and the statements of this process."""
 _FUNCTIONS: Final = frozenset({"fts3_tokenizer", "load_extension", "sqlite_log"})
 """Functions that reach beyond the database."""
-_TRIGGER: Final = "SELECT 1 FROM sqlite_schema WHERE type = 'trigger' AND name = ?"
 _READ_PRAGMAS: Final = pragmas.STATE.keys() | pragmas.HARMLESS - {"shrink_memory"}
 """The connection's pragmas, which a client may read but not set."""
 
@@ -73,7 +72,6 @@ class Rules:
         self._trusted = () if write is None or any(prefix in write.lower() for prefix in OURS) else OURS
         self.wanted: str | None = None
         self.refusal: str | None = None
-        self.counting: set[str | None] = set()  # the views and triggers that call changes() or a related function
 
     def __call__(
         self, action: int, first: str | None, second: str | None, schema: str | None, within: str | None
@@ -84,8 +82,6 @@ class Rules:
             self.refusal = _fault(action, (first or "").lower(), second, schema)
         if self.refusal is not None:
             return apsw.SQLITE_DENY
-        if action == apsw.SQLITE_FUNCTION and may_count(f"{second}()"):
-            self.counting.add(within)
         if action == apsw.SQLITE_PRAGMA and (first or "").lower() == "optimize":  # accepted, as the driver does
             return apsw.SQLITE_IGNORE
         if action == apsw.SQLITE_READ and ((first or "").lower(), (second or "").lower()) in self._hidden:
@@ -159,7 +155,6 @@ class Checked(NamedTuple):
     refusal: Refused | None
     known: bool = True
     wanted: str | None = None
-    counts: bool = False  # whether it reads the connection's counters outside triggers, as through a view
 
 
 class Guard:
@@ -258,5 +253,4 @@ def _check(model: SQLiteConnection, sql: str, hidden: Hidden, *, defines: bool) 
         rules.refusal = next(filter(None, map(_fault_of_table, names)), None)
         if names[0] == "alter" or names[1] in {"trigger", "virtual"}:  # these could copy or rename a hidden column
             rules.wanted = named_table(sql, hidden)
-    counts = any(not model.execute(_TRIGGER, (name,)).fetchall() for name in rules.counting)
-    return Checked(None if rules.refusal is None else Refused(rules.refusal), wanted=rules.wanted, counts=counts)
+    return Checked(None if rules.refusal is None else Refused(rules.refusal), wanted=rules.wanted)

@@ -12,16 +12,7 @@ import apsw
 from ...common.interruptions import Condition, is_interruption, on_interruption
 from ...sqlite.dry_run.commands import Command, Replay, statement_of
 from ...sqlite.dry_run.speculative import SpeculativeConnection
-from ...sqlite.entry import (
-    Base,
-    Outcome,
-    RequestId,
-    Result,
-    SeenChanges,
-    Status,
-    decode_transaction,
-    result_digest,
-)
+from ...sqlite.entry import Base, Outcome, RequestId, Result, SeenChanges, Status, decode_transaction, result_digest
 from ...sqlite.errors import NodeFault, StatementError
 from ..api import Ended, LeaseLost, Moved, Yields
 from ..cluster.lease import WriteLockRequest

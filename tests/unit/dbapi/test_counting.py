@@ -138,6 +138,13 @@ PROGRAMS = {
         "COMMIT",
         "INSERT INTO child SELECT * FROM latest",
     ),
+    "in a view, before any row has changed": (
+        f"CREATE VIEW latest AS {ASK}",
+        "BEGIN IMMEDIATE",
+        "DELETE FROM parent",
+        "SELECT * FROM latest",
+        "COMMIT",
+    ),
     "in a temporary view": (
         f"CREATE TEMP VIEW latest AS {ASK}",
         "INSERT INTO parent VALUES (7, 'a'), (8, 'b')",

@@ -221,25 +221,17 @@ def test_the_counters_pass_from_statement_to_statement(client: Client, way: str)
 
 @pytest.mark.parametrize("way", ["request", "request?transaction"])
 @pytest.mark.parametrize("is_new", [False, True])
-def test_the_counters_reach_views_and_triggers(client: Client, way: str, is_new: bool) -> None:
+def test_the_counters_reach_a_view(client: Client, way: str, is_new: bool) -> None:
     schema = [
         "CREATE TABLE t(id INTEGER PRIMARY KEY, x)",
-        "CREATE TABLE seen(x DEFAULT (changes()))",
-        "CREATE VIEW latest AS SELECT 10 * last_insert_rowid() + changes() AS x",
-        "CREATE TRIGGER g BEFORE DELETE ON t BEGIN INSERT INTO seen SELECT x FROM latest; END",
+        "CREATE VIEW latest AS SELECT last_insert_rowid(), changes(), total_changes()",
     ]
     if not is_new:
         client.execute(*schema)
-    results = client.post(
-        f"/db/{way}",
-        *(schema if is_new else []),
-        "INSERT INTO t VALUES(7, 0), (8, 0)",
-        "SELECT x FROM latest",
-        "DELETE FROM t WHERE id = 7",
-        "INSERT INTO seen DEFAULT VALUES",
-    ).results
-    assert results[-3]["values"] == [[82]]
-    assert client.rows("SELECT x FROM seen") == [[82], [1]]
+    writes = ["DELETE FROM t", "INSERT INTO t VALUES(7, 0), (8, 0)", "DELETE FROM t WHERE id = 7"]
+    asked = [sql for write in writes for sql in (write, "SELECT * FROM latest")]
+    results = client.post(f"/db/{way}", *(schema if is_new else []), *asked).results
+    assert [each["values"] for each in results[-5::2]] == [[[0, 0, 0]], [[8, 2, 2]], [[8, 1, 3]]]
 
 
 def test_counters_in_the_schema_leave_other_requests_as_they_are(client: Client) -> None:
