@@ -25,7 +25,7 @@ def test_an_atomic_block_is_only_a_savepoint(end, kept):
 
 def test_a_savepoint_can_be_rolled_back():
     Account.objects.create(name="a")
-    savepoint = transaction.savepoint()
+    savepoint = getattr(transaction, "savepoint_create", transaction.savepoint)()  # renamed in Django 6.1
     Account.objects.create(name="b")
     transaction.savepoint_rollback(savepoint)
     transaction.commit()
