@@ -309,6 +309,7 @@ def test_a_send_within_a_transaction_returns_and_arrives_after_it(monkeypatch: p
     layer = GroupLayer(capacity=3)
     channel = async_to_sync(member)(layer)
     with transaction.atomic():
+        connection.connection.keep_turn()  # otherwise the transaction lets the message pass
         Account.objects.create(name="Ada", balance=1)
         async_to_sync(layer.group_send)("room", {"n": 1})
         assert gateway("default").rows("SELECT 1 FROM sqlite_schema WHERE name = 'raftsqlite_channels'") == []
