@@ -9,7 +9,10 @@ import warnings
 
 from ..sqlite.entry import Counts
 from ..sqlite.sql.classify import may_count
+from ..sqlite.text import traits
 from .waiting.warning import caller
+
+OMITS_ROWS = "changes() and last_insert_rowid() omit any rows that FAIL has kept. Query the table instead"
 
 
 class Inserted:
@@ -19,10 +22,10 @@ class Inserted:
     one. Nothing keeps one that ``may_change``.
     """
 
-    __slots__ = ("_may_change", "_rowid", "seen")
+    __slots__ = ("_may_change", "rowid", "seen")
 
     def __init__(self, rowid: int, *, may_change: bool = False) -> None:
-        self._rowid, self._may_change, self.seen = rowid, may_change, False
+        self.rowid, self._may_change, self.seen = rowid, may_change, False
 
     def warn_if_unsafe(self) -> None:
         """Warn an application that asks for a rowid which the row may not keep."""
@@ -37,16 +40,16 @@ class Inserted:
     def observe(self) -> int:
         """Return the rowid for the application to read. From now on, a rerun that gives a different rowid fails."""
         self.seen = True
-        return self._rowid
+        return self.rowid
 
     def again(self, rowid: int | None) -> bool:
         """Record the ``rowid`` that a rerun of the statement inserted.
 
         Return False if the rerun inserted no row, or if the application has already read a different rowid.
         """
-        if rowid is None or (self.seen and rowid != self._rowid):
+        if rowid is None or (self.seen and rowid != self.rowid):
             return False
-        self._rowid = rowid
+        self.rowid = rowid
         return True
 
 
@@ -70,16 +73,21 @@ class Counting:
 
     def continue_from(self, counts: Counts) -> None:
         """Take over the counters of an earlier connection."""
-        self.inserted, self.changes, self.total = Inserted(counts.rowid), counts.changes, counts.total
+        self.inserted = Inserted(counts.rowid) if counts.rowid else None
+        self.changes, self.total = counts.changes, counts.total
 
     def counts(self, sql: str = "", definitions: str = "") -> Counts:
         """Return the current counters, for the ``sql`` that may read them, itself or through ``definitions``.
 
         The last rowid then counts as read by the application, so a revalidation may no longer change that rowid.
         """
-        if self.may_omit_rows and "changes" in sql.lower() and may_count(sql):
-            self.may_omit_rows, why = False, "changes() omits any rows that FAIL has kept. Query the table instead"
-            warnings.warn(f"{caller()}: {why}", RuntimeWarning, stacklevel=2)
+        if self.may_omit_rows and (may_count(sql) or may_count(definitions)):
+            self.may_omit_rows = not (may_count(sql) or traits(sql).dml)  # this view may not be the one
+            warnings.warn(f"{caller()}: {OMITS_ROWS}", RuntimeWarning, stacklevel=2)
         if self.inserted is not None and "last_insert_rowid" in (sql + definitions).lower():
             self.inserted.warn_if_unsafe()
         return Counts(0 if self.inserted is None else self.inserted.observe(), self.changes, self.total)
+
+    def peek(self) -> Counts:
+        """Return the current counters, for a statement that is not known to read them."""
+        return Counts(0 if self.inserted is None else self.inserted.rowid, self.changes, self.total)

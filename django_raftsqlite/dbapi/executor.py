@@ -34,7 +34,7 @@ from ..sqlite.sql import pragmas
 from ..sqlite.sql.classify import Classified, Kind, classify, classify_read, may_count, private_names
 from ..sqlite.sql.direct_writes import Schema
 from ..sqlite.tables import read_base, read_protocol
-from ..sqlite.text import DEFINING, DML, has_keyword, masked, statements, target_table, traits, uses_fail
+from ..sqlite.text import DEFINING, DML, has_keyword, masked, statements, traits
 from .capabilities import refuse_if_members_differ
 from .counting import Counting, Inserted
 from .errors import from_reader, from_statement, operational
@@ -56,6 +56,7 @@ from .waiting.warning import WARN_AFTER_SECONDS, caller, warn_if_others_waited
 _T = TypeVar("_T")
 
 _LOG_TIME = re.compile(r"\braftsqlite_time\s*\(\s*\)", re.IGNORECASE)
+_TEMPORARY_DEFINITIONS = "SELECT coalesce(group_concat(sql, char(10)), '') FROM sqlite_temp_schema"
 
 
 class Executor:
@@ -178,10 +179,11 @@ class Executor:
         home = self._readers.home or self._readers.current()
         try:
             classified = classify(home.connection, sql)
-            may_differ = classified.kind is Kind.READ and (self.counting.total or self.transaction is not None)
-            is_new = self.transaction is not None and self.transaction.defines_counting
-            if may_differ and (is_new or self._readers.schema().may_hide_counting(sql)):
-                classified = replace(classified, counting=True)
+            if classified.kind is Kind.READ and self.transaction is not None:
+                if self.transaction.has_written:
+                    self._readers.check_schema()
+                if self._hidden_counting(sql):
+                    classified = replace(classified, counting=True)
         except Exception as error:
             raise_if_interruption(error)
             classified = self._classified_after(error, sql)
@@ -221,8 +223,13 @@ class Executor:
     def _run_on(
         self, reader: Reader, sql: str, parameters: Any, classified: Classified, read: Read | None = None
     ) -> Answer:
-        if classified.counting or reader.private:  # a temporary view may hide the call
-            reader.connection.counters.continue_from(self.counting.counts(sql))
+        counting, connection = self.counting, reader.connection
+        if classified.counting or reader.private or counting.may_omit_rows:
+            is_temporary = counting.may_omit_rows and reader.private and private_names(connection, sql)
+            temporary = connection.execute(_TEMPORARY_DEFINITIONS).get if is_temporary else ""
+            connection.counters.continue_from(counting.counts(sql, self._hidden_counting(sql) + temporary))
+        elif counting.total:  # the cached schema may lack a view that reads the counters
+            connection.counters.continue_from(counting.peek())
         self._is_busy = False  # a SQL function may run further statements
         answer = self.functions.select(reader, sql, parameters, read)
         self._is_busy = True
@@ -556,19 +563,25 @@ class Executor:
         Return None if neither the statement nor the schema uses the counters. Also return None for a write if the
         cluster's protocol version is too old to carry them.
         """
-        if not (classified.counting or (writes and self._readers.schema().counting)):
+        if not (classified.counting or (writes and (self._readers.schema().counting or self._hidden_counting(sql)))):
             return None
         if writes and (protocol := read_protocol(self._readers.current().connection)) < COUNTS_SINCE:
             return None
-        reacts = writes and target_table(sql).lower() in self._readers.schema().reacting
-        counts = self.counting.counts(sql, self._readers.schema().counting if reacts else "")
-        is_set = reacts and protocol >= SET_CHANGES_SINCE and "changes" in self._readers.schema().counting.lower()
+        counts = self.counting.counts(sql, hidden := self._hidden_counting(sql))
+        is_set = writes and classified.dml and protocol >= SET_CHANGES_SINCE and "changes" in hidden.lower()
         return counts._replace(changes=~counts.changes) if is_set else counts
+
+    def _hidden_counting(self, sql: str) -> str:
+        """Return the definitions of the views, triggers and defaults through which ``sql`` may read the counters."""
+        schema, transaction = self._readers.schema(), self.transaction
+        if transaction is not None and (transaction.counting or transaction.defines_indirect):
+            return schema.counting + transaction.counting
+        return schema.counting if schema.may_hide_counting(sql) else ""
 
     def _count_failure(self, sql: str, classified: Classified, is_violation: bool) -> None:
         if classified.dml:
-            may_keep = is_violation and (uses_fail(sql) or target_table(sql) in self._readers.schema().failing)
-            self.counting.changes, self.counting.may_omit_rows = 0, may_keep
+            self.counting.changes = 0
+            self.counting.may_omit_rows = is_violation and self._readers.schema().may_keep_rows(sql)
 
     def _written(self, result: Result, classified: Classified, inserted: Inserted | None) -> Answer:
         answer = _answer(result)
@@ -596,16 +609,24 @@ class Executor:
             reader.reusable = False
         if classified.pragma is not None and classified.pragma[1] is None and not classified.private:
             sql = f"PRAGMA {classified.pragma[0]}"
-        answer = self._run_on(reader, sql, parameters, classified)
-        if answer.stream is not None:
-            answer.stream.drain()
+        try:
+            answer = self._run_on(reader, sql, parameters, classified)
+            if answer.stream is not None:
+                answer.stream.drain()
+        except (IntegrityError, OperationalError):
+            self._count_local(reader, classified)
+            raise
         if classified.dml:
-            answer.rowcount = reader.connection.changes()
-            rowid = reader.connection.last_insert_rowid() if classified.insert else None
-            self.counting.wrote(answer.rowcount, None if rowid is None else Inserted(rowid))
+            answer.rowcount = self._count_local(reader, classified)
         if classified.insert:
             answer.inserted = self.counting.inserted
         return answer
+
+    def _count_local(self, reader: Reader, classified: Classified) -> int:
+        if classified.dml:
+            inserted = Inserted(reader.connection.last_insert_rowid()) if classified.insert else None
+            self.counting.wrote(reader.connection.changes(), inserted)
+        return self.counting.changes
 
     def _state_pragma(self, _sql: str, _parameters: Any, classified: Classified) -> Answer:
         assert classified.pragma is not None
@@ -734,7 +755,7 @@ class Executor:
         undone: bool = True,
     ) -> Result:
         adapted = self._adapted(sql, parameters)
-        if writes and not transaction.has_written:
+        if writes:
             with suppress(apsw.Error):  # which the write itself reports
                 self._readers.check_schema()
         counts = self._counts(sql, classified, writes=writes)

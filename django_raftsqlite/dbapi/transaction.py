@@ -18,7 +18,7 @@ from ..sqlite.errors import StatementError
 from ..sqlite.service_tables import CREATES_NOTICES
 from ..sqlite.sql.classify import may_count
 from ..sqlite.tables import read_base
-from ..sqlite.text import quoted
+from ..sqlite.text import has_keyword, quoted
 from .activity import Activity
 from .counting import Inserted
 from .errors import from_statement, operational
@@ -85,7 +85,8 @@ class Transaction(ABC):
         self.reads = 0
         self.lost: BaseException | None = None
         self.over = self.defer_foreign_keys = False
-        self.defines = self.defines_counting = self._depends_on_schema_change = False
+        self.defines = self.defines_indirect = self._depends_on_schema_change = False
+        self.counting = ""  # its own definitions that may read `changes()` or a related function
         self.inserted: Inserted | None = None
         self.at_end: list[Callable[[], object]] = []
         self.successor: Transaction | None = None
@@ -137,7 +138,8 @@ class Transaction(ABC):
 
     def note_schema_change(self, sql: str) -> None:
         """Record that a statement has changed the schema."""
-        self.defines, self.defines_counting = True, self.defines_counting or may_count(sql)
+        self.defines, self.counting = True, self.counting + (f"{sql}\n" if may_count(sql) else "")
+        self.defines_indirect |= any(has_keyword(sql, each) for each in ("VIEW", "TRIGGER", "RENAME"))
         self._depends_on_schema_change |= not sql.startswith(CREATES_NOTICES)
 
     def hand_over(self, successor: Transaction) -> Transaction:

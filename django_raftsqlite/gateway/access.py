@@ -17,6 +17,7 @@ from ..common.interruptions import Event
 from ..common.protocols import GROUPS_SINCE
 from ..configuration import TEST
 from ..dbapi.connection import Connection
+from ..dbapi.counting import OMITS_ROWS
 from ..dbapi.errors import borrowed, from_reader
 from ..dbapi.freshness import Freshness, ensure
 from ..dbapi.reading import Readers
@@ -113,6 +114,12 @@ class Gateway:
             raise from_reader(error) from error
         finally:
             pool.release(reader)
+
+    def omitted_from_counters(self, sql: str) -> str | None:
+        """Return a warning if the schema reads counters that may be wrong after ``sql`` has violated a constraint."""
+        with borrowed(self._node.readers) as reader:
+            schema = self._node.readers.schema.get(lambda: reader)
+        return OMITS_ROWS if schema.counting and schema.may_keep_rows(sql) else None
 
     def require_content(self) -> None:
         """Wait until a new node has first caught up with its cluster. Raise Unavailable, sooner than a read would."""

@@ -36,7 +36,7 @@ from ..exceptions import (
 from ..node.api import LeaseLost, NeedsDryRun, Node
 from ..node.messages.locks import Access
 from ..node.registry import open_node
-from ..sqlite.entry import Column, Fence, Result, Statement
+from ..sqlite.entry import Column, Counts, Fence, Result, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.sql.direct_writes import Schema
 from ..sqlite.text import CONTROL, traits
@@ -83,7 +83,8 @@ class Batch(NamedTuple):
     """A list of queued statements. ``groups`` are the sizes of its parts, each of which succeeds or fails as a whole.
 
     ``deadline`` is the monotonic time by which the batch must be sent. Cancelling the future ``answers`` withdraws an
-    unsent batch. ``fences`` are the locks that must still be held when the batch is applied.
+    unsent batch. ``fences`` are the locks that must still be held when the batch is applied. ``counts`` are what
+    `changes()` and related functions give before its first statement.
     """
 
     statements: Sequence[Asked]
@@ -93,6 +94,12 @@ class Batch(NamedTuple):
     answers: Future[list[Answer]]
     limit: Limit | None = None
     fences: tuple[Fence, ...] = ()
+    counts: Counts | None = None
+    atomic: bool = False
+
+    def needs_rollback(self, schema: Schema) -> bool:
+        """Return whether the batch is atomic, but its only statement could keep rows when it fails."""
+        return self.atomic and len(self.statements) == 1 and schema.may_keep_rows(self.statements[0][0])
 
 
 def check(statements: Sequence[Asked]) -> None:
@@ -147,6 +154,7 @@ class Sender:
         groups: Sequence[int] = (),
         limit: Limit | None = None,
         fences: tuple[Fence, ...] = (),
+        counts: Counts | None = None,
     ) -> Future[list[Answer]]:
         """Queue a batch, and return a future of each statement's result or error.
 
@@ -161,7 +169,7 @@ class Sender:
         seconds = self._timeout if timeout is None else timeout
         deadline = monotonic() + seconds
         groups = [len(statements)] if atomic else groups or [1] * len(statements)
-        batch = Batch(tuple(statements), groups, deadline, _size(statements), Future(), limit, fences)
+        batch = Batch(tuple(statements), groups, deadline, _size(statements), Future(), limit, fences, counts, atomic)
         with self._changed:
             while paced and not self._has_room(batch) and (left := self._moved + STALLED_SECONDS - monotonic()) > 0:
                 self._changed.wait(left)
@@ -189,13 +197,14 @@ class Sender:
         atomic: bool = True,
         timeout: float | None = None,
         fences: tuple[Fence, ...] = (),
+        counts: Counts | None = None,
     ) -> list[Answer]:
         """Queue a batch as :meth:`send` does, and wait for each statement's result or error.
 
         Raise Unavailable or LeaseTimeout if the batch was certainly not executed, or else CommitOutcomeUnknown.
         """
         seconds = self._timeout if timeout is None else timeout
-        answers = self.send(statements, atomic=atomic, timeout=seconds, fences=fences)
+        answers = self.send(statements, atomic=atomic, timeout=seconds, fences=fences, counts=counts)
         if is_done(answers, seconds + GRACE_SECONDS):
             return answers.result()
         if answers.cancel():
@@ -294,8 +303,8 @@ class Sender:
             together: list[tuple[Batch, list[Statement]]] = []
             schema = connection.schema()
             for batch in rest:
-                if batch.limit or batch.fences != rest[0].fences:  # Fences apply to the whole request.
-                    break
+                if batch.limit or batch.needs_rollback(schema) or batch.fences != rest[0].fences:
+                    break  # Fences apply to the whole request.
                 if self._in_outage and abs(batch.deadline - rest[0].deadline) > GRACE_SECONDS / 4:
                     break  # Each caller must learn by its own deadline that its batch was not sent.
                 statements = [connection.batchable_statement(*asked, schema) for asked in batch.statements]
@@ -353,11 +362,12 @@ class Sender:
 
     def _run_alone(self, batch: Batch) -> None:
         """Run one batch on a new connection, so that no connection state carries over to later batches."""
-        run = _run_all if batch.groups[0] == len(batch.statements) > 1 else _run_each
         try:
             with closing(Connection(self._ordered, timeout=self._timeout, patient=False)) as connection:
                 connection.fences = batch.fences
-                answers = run(connection, batch)
+                connection._counting.continue_from(batch.counts or Counts(0, 0, 0))
+                is_one = batch.groups[0] == len(batch.statements) > 1 or batch.needs_rollback(connection.schema())
+                answers = (_run_all if is_one else _run_each)(connection, batch)
         except Exception as error:
             batch.answers.set_exception(error)
         else:
@@ -398,9 +408,11 @@ def _run_each(connection: Connection, batch: Batch) -> list[Answer]:
 
 def _run_all(connection: Connection, batch: Batch) -> list[Answer]:
     answers: list[reading.Answer] = []
+    counts = connection._counting.peek()
 
     def work() -> None:
         answers.clear()
+        connection._counting.continue_from(counts)
         with batch.limit.within(connection) if batch.limit else nullcontext():
             for asked in batch.statements:
                 connection.timeout = max(batch.deadline - monotonic(), MIN_WAIT_SECONDS)

@@ -11,7 +11,7 @@ from itertools import groupby
 
 from ..common.clock import monotonic
 from ..common.interruptions import InternalTimeoutError, is_done, raise_if_interruption
-from ..exceptions import CommitOutcomeUnknown, WriteAborted
+from ..exceptions import CommitOutcomeUnknown, IntegrityError, WriteAborted
 from ..gateway import Connection, Counts, Ended, Gateway, Result, may_count
 from ..gateway.batches import Answer, Limit, count_dropped, ended_after, run, run_together
 from ..sqlite.text import traits
@@ -306,12 +306,14 @@ class RequestRunner:
         began = monotonic()
         asked = [(part, unit.values) for unit in units for part in unit.parts]
         try:
-            given = self._node.batches.execute(asked, atomic=atomic, timeout=self._timeout)
+            given = self._node.batches.execute(asked, atomic=atomic, timeout=self._timeout, counts=self._counts)
         except WriteAborted as error:  # nothing of them was kept
             given = [error] * len(asked)
         self._fresh |= not all(isinstance(answer, MISTAKES) for answer in given)
         for (sql, _), answer in zip(asked, given, strict=False):
-            if traits(sql).dml:  # a later read may ask through a view
+            if isinstance(answer, IntegrityError) and (omission := self._node.omitted_from_counters(sql)):
+                answer.args = (f"{answer}. In views, triggers and defaults, {omission}",)
+            if traits(sql).dml:  # a later statement may ask through the schema
                 rows, rowid = (0, None) if isinstance(answer, Exception) else (answer.rowcount, answer.lastrowid)
                 self._counts = Counts(self._counts.rowid if rowid is None else rowid, rows, self._counts.total + rows)
         answers, seconds = iter(given), (monotonic() - began) / len(units)

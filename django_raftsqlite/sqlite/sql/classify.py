@@ -282,18 +282,8 @@ def _write(connection: apsw.Connection, sql: str, verb: str) -> Classified:
         details = _by_text(sql)
     if verb == "REPLACE" and not details.written:
         return _read(connection, sql, "SELECT")  # WITH replace AS (...) SELECT
-    counting = not COUNTING.isdisjoint(details.functions)
-    private = details.schemas - {"main"}
-    if private:
-        # A statement such as CREATE TEMP TRIGGER on a main table only reads the main schema, and is allowed.
-        if "main" in details.written:
-            raise NotSupportedError(
-                "A replicated write cannot use temporary or attached tables: only this connection has them. Copy the"
-                " rows through the application, or use a common table expression."
-            )
-        return Classified(
-            Kind.LOCAL, verb, dml=verb in DML, insert=traits(sql).insert, private=True, counting=counting
-        )
+    if details.schemas - {"main"}:
+        return _private_write(sql, verb, details)
     if verb in DML:
         own = sorted(table for table in details.changed if table.startswith("sqlite_") and table != "sqlite_sequence")
         if own:
@@ -321,8 +311,20 @@ def _write(connection: apsw.Connection, sql: str, verb: str) -> Classified:
         tables=frozenset(details.changed),
         updated=frozenset(details.updated),
         selects=_selects(sql, verb, prepared=details.selects),
-        counting=counting,
+        counting=not COUNTING.isdisjoint(details.functions),
     )
+
+
+def _private_write(sql: str, verb: str, details: _Prepared) -> Classified:
+    if "main" in details.written:
+        raise NotSupportedError(
+            "A replicated write cannot use temporary or attached tables: only this connection has them. Copy the"
+            " rows through the application, or use a common table expression."
+        )
+    if details.writes_within and details.counts_within:
+        raise NotSupportedError("A temporary trigger that writes cannot use changes(). Use EXISTS or an upsert.")
+    counting = not COUNTING.isdisjoint(details.functions)
+    return Classified(Kind.LOCAL, verb, dml=verb in DML, insert=traits(sql).insert, private=True, counting=counting)
 
 
 def _is_internal(token: Token, verb: str) -> bool:
@@ -382,6 +384,7 @@ class _Prepared:
     - ``physical`` holds the tables read whose content differs between nodes, such as `dbstat`.
     - ``updated`` holds the (table, column) pairs that the statement sets.
     - ``selects`` means that SQLite runs a SELECT for the statement.
+    - ``writes_within`` means that a trigger writes, and ``counts_within`` that a trigger or view calls `changes()`.
     """
 
     schemas: set[str] = field(default_factory=set)
@@ -392,11 +395,16 @@ class _Prepared:
     physical: set[str] = field(default_factory=set)
     updated: set[tuple[str, str]] = field(default_factory=set)
     selects: bool = False
+    writes_within: bool = False
+    counts_within: bool = False
 
-    def note(self, action: int, third: str | None, fourth: str | None, schema: str | None, _within: object) -> int:
+    def note(self, action: int, third: str | None, fourth: str | None, schema: str | None, within: object) -> int:
         """Record an action. This method is SQLite's authorizer."""
         table, name = (third or "").lower(), (fourth or "").lower()
         self.selects |= action == apsw.SQLITE_SELECT
+        if within:
+            self.writes_within |= action in _ROW_ACTIONS
+            self.counts_within |= action == apsw.SQLITE_FUNCTION and name == "changes"
         if action == apsw.SQLITE_READ and _is_physical(table):
             self.physical.add(table)
         if action == apsw.SQLITE_FUNCTION:

@@ -124,8 +124,18 @@ class Schema:
         return True
 
     def may_hide_counting(self, sql: str) -> bool:
-        """Return whether a query may read the connection's counters through a view."""
-        return bool(self.counting) and not self.indirect.isdisjoint(names_in(sql))
+        """Return whether a statement may read the connection's counters through a trigger, default or view."""
+        if self.counting and traits(sql).dml and target_table(sql).lower() in self.reacting:
+            return True
+        may_select = "CREATE VIEW" in self.counting and (not traits(sql).insert or "select" in sql.lower())
+        return may_select and not self.indirect.isdisjoint(names_in(sql))
+
+    def may_keep_rows(self, sql: str) -> bool:
+        """Return whether a statement that violates a constraint may keep its earlier rows."""
+        is_declared = bool(self.failing) and (
+            target_table(sql) in self.failing or target_table(sql) in self.spreading
+        )
+        return traits(sql).dml and (is_declared or uses_fail(sql))
 
     def _removes_keys(self, sql: str, classified: Classified) -> bool:
         return classified.keyword == "DELETE" or replaces(sql) or not classified.updated.isdisjoint(self.keys)
@@ -212,7 +222,7 @@ def _read(connection: SQLiteConnection, known: KnownSchema) -> Schema:
             running.add(table)
         elif sql.startswith("CREATE VIRTUAL") or not (bounded and calls <= direct):
             computing.add(table)
-        counting += sql if counts else ""
+        counting += f"{sql}\n" if counts else ""
         if c_functions:
             borrowing[table] = c_functions.union(borrowing.get(table, ()))
     references = known.foreign_keys(connection, stored, cookie)

@@ -164,6 +164,44 @@ PROGRAMS = {
         "INSERT INTO mine VALUES (last_insert_rowid())",
         "SELECT * FROM mine",
     ),
+    "after a failed write to a table of the connection's own": (
+        "CREATE TEMP TABLE mine(x UNIQUE)",
+        "INSERT INTO parent VALUES (7, 'a'), (8, 'b'), (9, 'c')",
+        "INSERT INTO mine VALUES (1), (1)",
+        ASK,
+        "INSERT OR FAIL INTO mine VALUES (1), (2), (1)",
+        ASK,
+    ),
+    "in a temporary trigger": (
+        "CREATE TEMP TABLE mine(x)",
+        "CREATE TEMP TRIGGER g BEFORE INSERT ON mine BEGIN INSERT INTO mine VALUES (last_insert_rowid()); END",
+        "INSERT INTO parent VALUES (7, 'a')",
+        "INSERT INTO mine VALUES (1)",
+        "SELECT * FROM mine",
+    ),
+    "in a trigger and a default of the same transaction": (
+        "INSERT INTO parent VALUES (7, 'a')",
+        "BEGIN",
+        "CREATE TRIGGER tally BEFORE INSERT ON parent BEGIN"
+        " INSERT INTO child VALUES (last_insert_rowid(), changes(), 0);"
+        " UPDATE pair SET n = n + 1 WHERE name = new.name;"
+        " INSERT INTO pair SELECT new.name, 1 WHERE changes() = 0; END",
+        "INSERT INTO parent VALUES (1, 'b')",
+        "INSERT INTO parent VALUES (2, 'c')",
+        "CREATE TABLE asks(x, before DEFAULT (last_insert_rowid()))",
+        "INSERT INTO asks(x) VALUES (1)",
+        "COMMIT",
+        "SELECT * FROM asks",
+    ),
+    "in an old trigger that a new one fires": (
+        "CREATE TRIGGER tally AFTER INSERT ON parent BEGIN UPDATE pair SET n = n + 1 WHERE name = new.name;"
+        " INSERT INTO pair SELECT new.name, 1 WHERE changes() = 0; END",
+        "BEGIN",
+        "CREATE TRIGGER g AFTER INSERT ON child BEGIN INSERT INTO parent(name) VALUES (new.parent); END",
+        "INSERT INTO child(parent) VALUES ('a')",
+        "INSERT INTO child(parent) VALUES ('b')",
+        "COMMIT",
+    ),
 }
 
 
@@ -205,10 +243,65 @@ def test_changes_warns_that_it_omits_the_rows_which_a_failed_write_kept(connecti
     with pytest.raises(dbapi.IntegrityError):
         connection.execute(f"{verb} INTO t VALUES (1), (2), (1)")
     assert connection.execute("SELECT count(*) FROM t").fetchall() == [(2,)]
-    with pytest.warns(RuntimeWarning, match="omits any rows that FAIL has kept"):
+    with pytest.warns(RuntimeWarning, match="omit any rows that FAIL has kept"):
         assert connection.execute("SELECT changes()").fetchall() == [(0,)]
     connection.execute("INSERT INTO t VALUES (3)")
     assert connection.execute("SELECT changes(), last_insert_rowid()").fetchall() == [(1, 3)]
+
+
+@pytest.mark.parametrize("begin", ["SELECT 1", "BEGIN"])
+@pytest.mark.parametrize(
+    ("definition", "sql"),
+    [
+        ("SELECT 1", "SELECT last_insert_rowid()"),
+        ("CREATE VIEW v AS SELECT changes()", "SELECT * FROM v"),
+        ("CREATE TEMP VIEW v AS SELECT changes()", "SELECT * FROM v"),
+        ("CREATE VIEW v AS SELECT changes()", "INSERT INTO t SELECT * FROM v"),
+        ("CREATE TABLE u(x DEFAULT (changes()))", "INSERT INTO u DEFAULT VALUES"),
+        ("CREATE TRIGGER g BEFORE DELETE ON t BEGIN SELECT changes(); END", "DELETE FROM t"),
+    ],
+)
+def test_every_way_to_read_the_counters_warns_after_fail(connection, definition, sql, begin) -> None:
+    connection.executescript(f"CREATE TABLE t(x UNIQUE); {definition}")
+    connection.execute("SELECT 1" if "TEMP" in definition else begin)
+    with pytest.raises(dbapi.IntegrityError):
+        connection.execute("INSERT OR FAIL INTO t VALUES (1), (2), (1)")
+    assert connection.execute("SELECT count(*) FROM t").fetchall() == [(2,)]
+    with pytest.warns(RuntimeWarning, match="any rows that FAIL has kept"):
+        connection.execute(sql)
+
+
+@pytest.mark.parametrize("count", ["changes()", "(SELECT * FROM latest)"])
+def test_a_temporary_trigger_that_writes_cannot_use_changes(connection: dbapi.Connection, count: str) -> None:
+    connection.executescript(f"""
+        CREATE VIEW latest AS SELECT changes();
+        CREATE TEMP TABLE mine(x);
+        CREATE TEMP TABLE changes(x);
+        CREATE TRIGGER g AFTER INSERT ON mine BEGIN INSERT INTO changes(x) VALUES ({count}); END;
+        CREATE TRIGGER h BEFORE UPDATE ON changes BEGIN INSERT INTO changes(x) VALUES (last_insert_rowid()); END""")
+    with pytest.raises(dbapi.NotSupportedError, match="temporary trigger that writes cannot use changes"):
+        connection.execute("INSERT INTO mine VALUES (1)")
+    connection.execute(f"INSERT INTO changes VALUES ({count})")
+    connection.execute("UPDATE changes SET x = changes()")
+    assert connection.execute("SELECT x FROM changes").fetchall() == [(1,), (1,)]
+
+
+def test_a_new_table_does_not_tie_a_transaction_to_its_rowids(connection, node: DirectNode) -> None:
+    for sql in (*SCHEMA, f"CREATE TRIGGER g AFTER INSERT ON pair BEGIN {KEEP}; END", "BEGIN", "CREATE TABLE new(x)"):
+        connection.execute(sql)
+    connection.execute("INSERT INTO parent(name) VALUES ('mine')")
+    connection.execute("SELECT 1")
+    node.foreign("INSERT INTO parent(name) VALUES ('foreign')")
+    connection.execute("COMMIT")
+    assert connection.execute("SELECT name FROM parent ORDER BY id").fetchall() == [("foreign",), ("mine",)]
+
+
+@pytest.mark.parametrize("before", [[], ["BEGIN"], ["BEGIN", "INSERT INTO parent VALUES (9, 'c')"]])
+def test_they_answer_in_a_view_that_another_process_has_created(connection, node: DirectNode, before) -> None:
+    for sql in (*SCHEMA, "INSERT INTO parent VALUES (7, 'a'), (8, 'b')", *before):
+        connection.execute(sql)
+    node.foreign(f"CREATE VIEW latest AS {ASK}")
+    assert connection.execute("SELECT * FROM latest").fetchall() == [(9, 1, 3) if before[1:] else (8, 2, 2)]
 
 
 @pytest.mark.filterwarnings("error")

@@ -234,6 +234,61 @@ def test_the_counters_reach_a_view(client: Client, way: str, is_new: bool) -> No
     assert [each["values"] for each in results[-5::2]] == [[[0, 0, 0]], [[8, 2, 2]], [[8, 1, 3]]]
 
 
+@pytest.mark.parametrize("between", ["SELECT 1", "CREATE TABLE other(x)", "INSERT INTO t VALUES(9); DELETE FROM t"])
+@pytest.mark.parametrize(
+    ("definition", "write"),
+    [
+        ("CREATE TABLE seen(x DEFAULT (10 * last_insert_rowid() + changes()))", "INSERT INTO seen DEFAULT VALUES"),
+        (
+            "CREATE TABLE seen(x); CREATE TABLE u(x); CREATE TRIGGER g BEFORE INSERT ON u WHEN changes() BEGIN"
+            " INSERT INTO seen VALUES(10 * last_insert_rowid() + changes()); END",
+            "INSERT INTO u VALUES(1)",
+        ),
+    ],
+)
+def test_the_counters_reach_a_trigger_and_a_default(
+    client: Client, definition: str, write: str, between: str
+) -> None:
+    client.execute("CREATE TABLE t(id INTEGER PRIMARY KEY)", definition)
+    client.post("/db/request", "INSERT INTO t VALUES(7), (8)", between, write)
+    assert client.rows("SELECT x FROM seen") == [[93 if "9" in between else 82]]
+
+
+@pytest.mark.parametrize("counts", [False, True])
+def test_the_error_of_fail_says_that_counters_in_the_schema_omit_its_rows(client: Client, counts: bool) -> None:
+    client.execute("CREATE TABLE t(x UNIQUE)", f"CREATE VIEW latest AS SELECT {'changes()' if counts else 1}")
+    asked = (f"INSERT OR {verb} INTO t VALUES(1), (2), (1)" for verb in ("ABORT", "FAIL"))
+    aborted, failed = client.post("/db/request", *asked).results
+    assert aborted["error"] == "UNIQUE constraint failed: t.x"
+    assert failed["error"].startswith(aborted["error"])
+    assert ("any rows that FAIL has kept" in failed["error"]) == counts
+
+
+def test_an_insert_without_a_rowid_reports_the_previous_one(client: Client) -> None:
+    client.execute("CREATE TABLE t(x)", "CREATE TABLE pair(x PRIMARY KEY) WITHOUT ROWID")
+    client.execute("CREATE TRIGGER g AFTER INSERT ON pair BEGIN SELECT 1; END", "INSERT INTO t(rowid) VALUES(7)")
+    assert client.post("/db/execute", "INSERT INTO pair VALUES(1)").results[0]["last_insert_id"] == 7
+
+
+@pytest.mark.parametrize("way", ["execute?transaction", "execute?transaction&queue&wait", "execute"])
+@pytest.mark.parametrize(
+    ("schema", "verb"),
+    [
+        ("CREATE TABLE t(x UNIQUE)", "INSERT OR FAIL"),
+        ("CREATE TABLE t(x UNIQUE ON CONFLICT FAIL)", "INSERT"),
+        (
+            "CREATE TABLE t(x); CREATE TABLE u(x UNIQUE ON CONFLICT FAIL);"
+            "CREATE TRIGGER g BEFORE INSERT ON t BEGIN INSERT INTO u VALUES(new.x); END",
+            "INSERT",
+        ),
+    ],
+)
+def test_a_transaction_keeps_nothing_of_its_only_statement(client: Client, way: str, schema: str, verb: str) -> None:
+    client.execute(schema)
+    client.post(f"/db/{way}", f"{verb} INTO t VALUES(1), (1)")
+    assert client.rows("SELECT count(*) FROM t") == [[0 if "transaction" in way else 1]]
+
+
 def test_counters_in_the_schema_leave_other_requests_as_they_are(client: Client) -> None:
     client.execute(
         "CREATE TABLE t(x UNIQUE)",
