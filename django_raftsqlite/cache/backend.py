@@ -55,8 +55,8 @@ class GroupCache(StandardCache):
 
     In a transaction that has written:
 
-    - ``set``, ``delete``, ``get_or_set`` and the like answer at once from this machine's entries, and
-      ``delete_pattern`` returns 0. They are awaited after COMMIT. Locks, sessions, ``add`` and ``incr`` wait.
+    - ``set`` and ``touch`` answer at once, and ``delete_pattern`` returns 0. They are awaited after COMMIT. Locks,
+      sessions, ``add``, ``incr``, ``get_or_set`` and the ``delete`` of an existing key wait.
     - Deletions are repeated after COMMIT. Those by name spare keys that the transaction has set or added.
     - If ``LOCATION`` is the site's own database, cache writes are part of the transaction, and can raise its errors.
       A rollback undoes them and their locks, but an entry from before the transaction stays deleted.

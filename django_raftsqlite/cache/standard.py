@@ -253,9 +253,9 @@ class StandardCache(BaseCache):
             return None
         for work in self._after_commit():
             work.repeat(self._delete, [name for name, key in names.items() if not self._is_own_session(key)])
-        return self._delete(list(names), session=any(map(self._is_session, names.values())))
+        return self._delete(list(names), session=any(map(self._is_session, names.values())), decides=True)
 
-    def _delete(self, names: list[str], *, session: bool = False) -> int:
+    def _delete(self, names: list[str], *, session: bool = False, decides: bool = False) -> int:
         there, first = 0, []
         for name in names:
             stored, unreadable = self._look(name)
@@ -265,7 +265,7 @@ class StandardCache(BaseCache):
         changes: dict[Key, Change] = {(self._space, name): Change(None) for name in names}
         with self._errors():
             process_cache(self._alias).keep_deleted(changes)
-        done = self._write(changes, first + counted, session=session)
+        done = self._write(changes, first + counted, session=session, decides=decides and there > 0)
         if isinstance(done, list):
             return sum(bool(alive) for result in done[-len(counted) :] for (alive,) in result.rows)
         return there if done else 0
@@ -334,14 +334,21 @@ class StandardCache(BaseCache):
         if statements:
             for work in self._after_commit(create=False):
                 work.keep(self._delete, [name for _, name in changes if name])
-            done = self._write(changes, self._maintenance(len(changes), size) + statements, session=session)
+            statements = self._maintenance(len(changes), size) + statements
+            done = self._write(changes, statements, session=session, decides=sql == ADD)
         if refused and sql != ADD:
             self._delete(list(refused), session=session)  # so that none keeps its old value
         return list(data) if done is False else list(refused.values()), done
 
-    def _write(self, changes: Mapping[Key, Change], statements: list[Asked], *, session: bool = False) -> Written:
-        """Write, and wait as ``OPTIONS["wait"]`` says. Only sessions, ``"wait": True`` and transactions raise."""
+    def _write(
+        self, changes: Mapping[Key, Change], statements: list[Asked], *, session: bool = False, decides: bool = False
+    ) -> Written:
+        """Write, and wait as ``OPTIONS["wait"]`` says. Only sessions, ``"wait": True`` and transactions raise.
+
+        If the result ``decides`` a race between callers, a transaction of another database waits for it too.
+        """
         local, holders = process_cache(self._alias), self._lease_holders() if self._wait in {None, True} else []
+        holders = [] if decides and not self._holds_own(holders) else holders
         seen = (session and self._wait is not False) or (self._wait is True and not self._holds_own(holders))
         if seen or local.join(changes) is not None:
             return self._execute(statements, changes, seen=seen or None) or False

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -575,6 +576,24 @@ def test_get_or_set_after_a_deletion_in_a_transaction_replaces_what_came_from_th
         rows(node, cache)
         assert cache.get_or_set("price", new_price) == 2
     assert cache.get("price") == 2
+
+
+@pytest.mark.usefixtures("site")
+def test_a_transaction_that_has_written_learns_that_it_lost_a_race(
+    cache: GroupCache, node: ProcessNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def after(rival: Callable[[], object], call: Callable[[], Any]) -> Any:
+        send = process.ProcessCache.send
+        with monkeypatch.context() as patch:
+            patch.setattr(process.ProcessCache, "send", lambda *arguments: (rival(), send(*arguments))[1])
+            return call()
+
+    cache.set_many({"token": 1, "mine": 1})
+    redeem = partial(write, node, f"DELETE FROM {TABLE} WHERE key = ?", cache.make_key("token"))
+    with writing():
+        assert after(redeem, lambda: cache.delete("token")) is False
+        assert cache.delete("mine") is True
+        assert after(partial(write_elsewhere, node, cache, "secret", 2), lambda: cache.get_or_set("secret", 1)) == 2
 
 
 @pytest.mark.usefixtures("node")
