@@ -32,7 +32,8 @@ def dump(connection: SQLiteConnection, names: Collection[str] = ()) -> Iterator[
     """Yield the statements in rqlite's format. ``names`` are the only tables, in lower case. Raises Refused."""
     listed: Any = connection.execute(
         "SELECT name, list.type, wr, sql FROM pragma_table_list AS list JOIN sqlite_schema USING (name)"
-        " WHERE schema = 'main' AND list.type IN ('table', 'virtual') AND sqlite_schema.type = 'table' ORDER BY name"
+        " WHERE schema = 'main' AND list.type IN ('table', 'virtual') AND sqlite_schema.type = 'table'"
+        " ORDER BY list.type, name"  # FTS4 may take its columns from an ordinary table
     ).fetchall()
 
     def is_wanted(table: str) -> bool:
@@ -77,7 +78,7 @@ def _literal(value: bytes | str, encoding: str) -> str:
     return f"replace({literal},char(65533),char(13))" if "\r\n" in text else literal
 
 
-def _rows(connection: SQLiteConnection, name: str, *, rowids: bool, kind: str = "", only: str = "") -> Iterator[str]:
+def _rows(connection: SQLiteConnection, name: str, *, rowids: bool, kind: str = "") -> Iterator[str]:
     """Yield an INSERT for each row. It names the rowid if SQLite would choose another, or for a ``kind``."""
     table = quoted(name)
     described: Any = connection.execute("SELECT name, pk, hidden FROM pragma_table_xinfo(?)", (name,)).fetchall()
@@ -91,7 +92,7 @@ def _rows(connection: SQLiteConnection, name: str, *, rowids: bool, kind: str = 
         rowid = None
     values = ", ".join(_VALUE.format(column) for column in columns)
     order = f"ORDER BY {rowid}" if rowid else ""
-    rows: Any = connection.execute(f"SELECT {rowid or 'NULL'}, {values} FROM {table} {only} {order}")
+    rows: Any = connection.execute(f"SELECT {rowid or 'NULL'}, {values} FROM {table} {order}")
     expected, encoding = 1, connection.pragma("encoding")
     for number, *stored in rows:
         row = (_literal(value, encoding) for value in stored)
@@ -106,14 +107,26 @@ def _virtual_rows(connection: SQLiteConnection, name: str, sql: str) -> Iterator
     words = list(tokens(sql))
     using = next(place for place, word in enumerate(words) if word.text.upper() == "USING")
     module = words[using + 1].name.lower()
-    content = _CONTENT.search("".join(word.text for word in words)) if module in _SEARCHES else None
+    content = _CONTENT.search("".join(word.text for word in words)) if module in {"fts4", "fts5"} else None
     if content and content[1]:
         raise Refused(f"the search index {name} has no content that can be dumped as SQL: use a SQLite file instead")
+    if content:
+        _require_same_words(connection, quoted(name), module)
     if module == "fts5":
         settings = f"SELECT quote(k), quote(v) FROM {quoted(f'{name}_config')} WHERE k != 'version'"
         for key, value in connection.execute(settings).fetchall():
             yield f"INSERT INTO {quoted(name)}({quoted(name)},rank) VALUES({key!s},{value!s});\n"
     if module not in _DERIVED:
-        is_listed = content and connection.table_exists("main", f"{name}_docsize")  # it may index only some rows
-        only = f"WHERE +rowid IN (SELECT rowid FROM {quoted(f'{name}_docsize')})" if is_listed else ""
-        yield from _rows(connection, name, rowids=module in {*_SEARCHES, "geopoly"}, kind=module, only=only)
+        yield from _rows(connection, name, rowids=module in {*_SEARCHES, "geopoly"}, kind=module)
+
+
+def _require_same_words(connection: SQLiteConnection, index: str, module: str) -> None:
+    """Raise Refused unless a search index matches its external content, from which a dump builds it anew."""
+    rank = (", rank", ", 1") if module == "fts5" else ("", "")  # https://sqlite.org/fts5.html, "integrity-check"
+    try:
+        connection.execute(f"INSERT INTO {index}({index}{rank[0]}) VALUES('integrity-check'{rank[1]})")
+    except (apsw.CorruptError, apsw.SQLError) as error:
+        raise Refused(
+            f"the search index {index} differs from its content table, so it cannot be copied as SQL: use a SQLite "
+            f"file instead, or first run INSERT INTO {index}({index}) VALUES('rebuild') at the source"
+        ) from error

@@ -132,7 +132,7 @@ def _run_and_dump(file: DatabaseFile, path: Path, script: list[str], seconds: fl
                 return
         yield Allowed(seconds)
         # Only a new connection sees the virtual tables.
-        with closing(file.open_other(path, writable=False)) as scratch:
+        with closing(file.open_other(path)) as scratch:
             yield [sql for text in dump(scratch) for sql in statements(text)]
     except apsw.Error as error:
         raise Refused(rules.refusal or str(from_reader(error))) from error

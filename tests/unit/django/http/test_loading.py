@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import random
+import re
 import shutil
 import sqlite3
 import subprocess
@@ -184,8 +185,8 @@ def test_our_dump_keeps_carriage_returns_in_the_real_shell(client: Client) -> No
 @pytest.mark.parametrize(
     ("module", "row", "condition"),
     [
-        ("fts5(body, content=doc)", "(rowid, body) VALUES(7, 'pears'), (8, 'gone')", "v MATCH 'pears'"),
-        ("fts4(body, content=doc)", "(rowid, body) VALUES(7, 'pears')", "v MATCH 'pears'"),
+        ("fts5(body, content=doc)", "(v) VALUES('rebuild')", "v MATCH 'pears' AND rowid > 6"),
+        ("fts4(body, content=doc)", "(v) VALUES('rebuild')", "v MATCH 'pears' AND rowid > 6"),
         ("fts4(body, languageid=tongue)", "(rowid, body, tongue) VALUES(7, 'a', 2)", "v MATCH 'a' AND tongue = 2"),
         ("geopoly()", "(rowid, _shape) VALUES(7, '[[0,0],[1,0],[0,1],[0,0]]')", "true"),
     ],
@@ -197,6 +198,29 @@ def test_a_dumped_index_finds_the_same_rows(client: Client, module: str, row: st
     drop_all(client)
     assert load(client, dump) is None
     assert client.rows(f"SELECT rowid FROM v WHERE {condition}") == [[7]]
+
+
+@pytest.mark.parametrize("module", ["fts5(body, content=doc)", "fts4(body, content=doc)", "fts4(content=doc)"])
+@pytest.mark.parametrize(
+    "indexed",
+    [
+        "(6, 'figs'), (7, 'b pears')",
+        "(6, 'pears'), (7, 'figs')",
+        "(7, 'pears')",
+        "(6, 'figs'), (7, 'pears'), (8, 'x')",
+    ],
+    ids=["other words", "swapped rows", "some rows", "a deleted row"],
+)
+def test_an_index_that_differs_from_its_content_is_not_dumped(client: Client, module: str, indexed: str) -> None:
+    client.execute("CREATE TABLE doc(body)", "INSERT INTO doc(rowid, body) VALUES(6, 'figs'), (7, 'pears')")
+    client.execute(f'CREATE VIRTUAL TABLE "a b" USING {module}', f'INSERT INTO "a b"(rowid, body) VALUES{indexed}')
+    refused = client.ask("GET", "/db/backup?fmt=sql")
+    assert refused.status != 200 and b"differs from its content table" in refused.body
+    client.execute(re.findall(r"first run (.*) at the source", refused.body.decode())[0])
+    dump = client.ask("GET", "/db/backup?fmt=sql").body
+    client.execute('DROP TABLE "a b"', "DROP TABLE doc")
+    assert load(client, dump) is None
+    assert client.rows("""SELECT rowid FROM "a b" WHERE body MATCH 'pears'""") == [[7]]
 
 
 def test_the_shells_dump_of_a_search_index_loads(client: Client) -> None:
