@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import inspect
 import logging
+import os
 import random
 import re
+import sys
 import time
 import uuid
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import KW_ONLY, dataclass
 from datetime import timedelta
 from math import inf
-from traceback import format_exception, walk_tb
+from traceback import clear_frames, format_exception, walk_tb
 from typing import TYPE_CHECKING, Any
 
 from django.core.cache import close_caches
@@ -276,7 +278,8 @@ class Worker:
         context: list[Any] = [TaskContext(task_result=result)] if task.takes_context else []
         begin_request()
         try:
-            return normalize_json(task.call(*context, *result.args, **result.kwargs))
+            with _ending_children():
+                return normalize_json(task.call(*context, *result.args, **result.kwargs))
         finally:
             end_request()
             close_caches()  # as after a request: this task's misses must not affect the next one
@@ -341,6 +344,25 @@ class Worker:
                 logger.warning("cannot store the result of task %s, retrying: %s", stored.pk, error)
                 if self.stopped(POLL_SECONDS):
                     raise
+
+
+@contextmanager
+def _ending_children() -> Iterator[None]:
+    """End a forked child that leaves the block. It would store the task's result, and go on as a second worker."""
+    parent, status = os.getpid(), 0
+    try:
+        yield
+    except BaseException as error:
+        if os.getpid() == parent:
+            raise
+        status = (error.code or 0) if isinstance(error, SystemExit) and isinstance(error.code, int | None) else 1
+        if not isinstance(error, SystemExit) or isinstance(error.code, str):
+            logger.exception("a child of the task has failed")
+        clear_frames(error.__traceback__)  # which closes the task's files
+    if os.getpid() != parent:
+        with suppress(Exception):
+            sys.stdout.flush()
+        os._exit(status & 255)
 
 
 def _needs_other_code(stored: DBTaskResult[Any, Any], error: BaseException) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from contextlib import nullcontext
 from functools import wraps
@@ -121,3 +122,29 @@ def test_a_transaction_that_a_task_leaves_open_is_rolled_back(begin):
         worker._call(stored)
     with transaction.atomic(durable=True):
         assert not Event.objects.exists()
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning", "ignore::ResourceWarning")
+@pytest.mark.parametrize(
+    ("end", "status"),
+    [(sys.exit, 0), (lambda: sys.exit(3), 3), (lambda: sys.exit("why"), 1), (lambda: 1 / 0, 1), (lambda: None, 0)],
+)
+def test_a_forked_child_of_a_task_ends_where_the_task_does(end, status, tmp_path):
+    def task():
+        if child := os.fork():
+            return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+        file = (tmp_path / "file").open("w")
+        file.write("unflushed")
+        return end()
+
+    worker, parent = object.__new__(Worker), os.getpid()
+    worker._finish = MagicMock()
+    compat = MagicMock(normalize_json=lambda value: value)
+    try:
+        with patch.dict(sys.modules, {"django_tasks_db.compat": compat}):
+            worker._execute(MagicMock(task=MagicMock(call=task, takes_context=False)), held=None)
+    finally:
+        if os.getpid() != parent:
+            os._exit(99)
+    assert worker._finish.call_args.args[1] == {"status": "SUCCESSFUL", "return_value": status}
+    assert (tmp_path / "file").read_text() == "unflushed"
