@@ -308,26 +308,46 @@ def unopened(place: Place, key: KeyFile, owner: Owner, samples: int = 256) -> di
 def _unopened_segments(
     place: Place, archive: bytes, marks: dict[int, str], key: KeyFile, most: int
 ) -> Iterator[tuple[str, str]]:
-    """Try the segments at the ends and around each mark, and search between two that differ. There may be 100,000."""
+    def is_closed(header: bytes) -> bool:
+        with suppress(UnusableKey):
+            return key.decrypted(header, "") is None
+        return True
+
+    for first, text in _series(place, archive, marks, is_closed, most):
+        needed = ["another key", *(f"the key {each}" for index, each in marks.items() if index <= first.first)][-1]
+        yield first.path(archive), f"{text} need {needed}"
+
+
+def plain_segments(place: Place, samples: int = 256) -> Iterator[str]:
+    """Describe each series of unencrypted segments that ``samples`` of them show. Raises PlaceError."""
+    for archive in archives_in(place):
+        found = _series(place, archive, {}, lambda header: not MAGIC.startswith(header[: len(MAGIC)]), samples)
+        yield from (f"{text} are not encrypted" for _, text in found)
+
+
+def _series(
+    place: Place, archive: bytes, marks: dict[int, str], is_wanted: Callable[[bytes], bool], most: int
+) -> Iterator[tuple[SegmentName, str]]:
+    """Yield the first segment and a description of each series whose headers are wanted.
+
+    There may be 100,000. So try those at the ends and around each mark, and search between two that differ.
+    """
     names = Log(place, archive.hex()).segments()
 
     @cache
-    def opens(number: int) -> bool:
-        with suppress(UnusableKey), place.open(names[number].path(archive)) as file:
-            return key.decrypted(file.read(4096), "") is not None  # the header is enough
-        return False
+    def wanted(number: int) -> bool:
+        with place.open(names[number].path(archive)) as file:
+            return is_wanted(file.read(4096))
 
     marked = [*(bisect_left(names, index, key=lambda name: name.first) for index in marks), len(names)]
     tried = {*range(0, marked[0], marked[0] // most + 1), *marked, *(each - 1 for each in marked)} - {-1, len(names)}
     starts = sorted(tried)[:1]
     for low, high in pairwise(sorted(tried)):
-        if opens(low) != opens(high):
-            starts.append(bisect_left(range(high), True, low, key=lambda each: opens(each) != opens(starts[-1])))
+        if wanted(low) != wanted(high):
+            starts.append(bisect_left(range(high), True, low, key=lambda each: wanted(each) != wanted(starts[-1])))
     for start, end in pairwise(sorted({*starts, *marked})):
-        if not opens(start):
-            first, last = names[start].first, names[end - 1].last
-            needed = ["another key", *(f"the key {each}" for index, each in marks.items() if index <= first)][-1]
-            yield names[start].path(archive), f"the segments {first} to {last} in {folder_of(archive)} need {needed}"
+        if wanted(start):
+            yield names[start], f"the segments {names[start].first} to {names[end - 1].last} in {folder_of(archive)}"
 
 
 def prune_archive(

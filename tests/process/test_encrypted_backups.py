@@ -333,7 +333,9 @@ def test_plain_backups_and_those_of_two_keys_work_together(tmp_path):
         assert running("photos()")["MARKER-3"] == "of MARKER-3"
         running.raft(f"restore --to {between} --yes")
         assert list(running("archived()", "photos()")) == ["MARKER-1"]
-        assert running.raft("backups").count("is not encrypted") == 2
+        listed = running.raft("backups")
+        assert listed.count("is not encrypted") == 2
+        assert "are not encrypted" in listed  # the segments from before the key
         assert running.raft("backup --keep 1").count("removed default-") == 2
         assert "SECRET" not in running("raft(['status', '--format=json'])")[1]
     assert with_marker(tmp_path) <= plain

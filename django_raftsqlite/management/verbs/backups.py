@@ -9,7 +9,7 @@ from typing import Any
 
 from django.core.management.base import CommandError
 
-from ...backups.archived_log import unopened
+from ...backups.archived_log import plain_segments, unopened
 from ...backups.keeping import Found, adopt, find_backups
 from ...backups.places import Place
 from ...common.encryption import FIND_KEY
@@ -95,6 +95,8 @@ def _list(context: Context) -> None:
             context.write(f"{each.name} is not a backup: {each.problem}")
         elif context.config.backup_key and each.manifest.key is None:
             context.write(f"{each.name} is not encrypted")
+    for text in plain_segments(place) if context.config.backup_key else ():
+        context.write(text)
     if lost := unopened(place, context.config.backup_key, owner).values():
         context.write("\n  ".join(["This machine's keys cannot open these files:", *lost]) + f"\n{FIND_KEY}")
 

@@ -11,7 +11,7 @@ import sys
 import pytest
 from django.core.exceptions import ImproperlyConfigured
 
-from django_raftsqlite.backups.archived_log import Log, unopened
+from django_raftsqlite.backups.archived_log import Log, plain_segments, unopened
 from django_raftsqlite.backups.ownership import Owner
 from django_raftsqlite.backups.places import Folder
 from django_raftsqlite.common.encryption import KeyFile, UnusableKey, new_key
@@ -107,6 +107,16 @@ def test_exactly_the_segments_of_a_missing_key_are_named_without_reading_all(key
     assert re.findall(r"(\d+) to (\d+)", found) == lost
     assert found.count(old.public_keys()[0]) == 3 * marked
     assert len(read) < (12 if marked else 45)
+
+
+def test_the_plain_segments_among_encrypted_ones_are_named(key, tmp_path):
+    place, archive, other = Folder(tmp_path / "kept"), bytes(16), KeyFile(tmp_path, new_key())
+    mark_key(place, archive, 1, key.public_keys()[0])
+    for index, each in enumerate([key, None, None, other, None, key, key], 1):
+        name, data = encode_segment(archive, [(index, 1, b"")])
+        data = each.encrypted(data) if each else data
+        place.write(name.path(archive), io.BytesIO(data[:3] if index == 7 else data), int)
+    assert re.findall(r"(\d) to (\d)", "\n".join(plain_segments(place))) == [("2", "3"), ("5", "5")]
 
 
 def test_each_of_two_missing_keys_is_named_with_its_own_segments(key, tmp_path):
