@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from copy import copy
 from functools import partial
 from typing import Any
 
@@ -170,6 +171,13 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
                 super().remove_field(model, field)
 
     def _alter_field(self, model, old_field, new_field, *args, **kwargs):
+        if old_field.column != new_field.column and not old_field.remote_field:
+            same = copy(new_field)
+            same.column = same.db_column = old_field.column
+            before, after = ((each.db_index, each.db_check(self.connection)) for each in (old_field, same))
+            if before != after and self.column_sql(model, old_field) == self.column_sql(model, same):
+                self.alter_field(model, old_field, same)  # Django would only rename the column
+                old_field = same
         with self._room_for(model, new_field, old_field):
             if not InPlace(self).alter_field(model, old_field, new_field):
                 super()._alter_field(model, old_field, new_field, *args, **kwargs)  # type: ignore[misc]

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from django.core.exceptions import FieldDoesNotExist
-from django.db import IntegrityError, OperationalError, ProgrammingError, connection, models
+from django.db import DataError, IntegrityError, OperationalError, ProgrammingError, connection, models
 from django.db import migrations as ops
 from django.db.migrations.state import ProjectState
 from django.db.models import F, Q
@@ -214,3 +214,27 @@ def test_a_rebuild_names_only_those_clauses_of_a_column_that_raw_sql_wrote(state
         REBUILD,
     )
     assert caplog.messages == ["Kept the constraint DEFAULT 2 on n of queries_row."]
+
+
+@pytest.mark.parametrize("column", ["data", "other"])
+@pytest.mark.parametrize(
+    ("field", "value"), [(models.JSONField, "'no json'"), (models.PositiveIntegerField, "-1")], ids=["JSON", "number"]
+)
+def test_a_fields_check_goes_with_its_type(state: ProjectState, field: Any, value: str, column: str) -> None:
+    new = models.TextField if field is models.JSONField else models.IntegerField
+    state = applied(state, ops.AddField("Row", "data", field(null=True)))
+    state = applied(state, ops.AlterField("Row", "data", new(null=True, db_column=column)))
+    assert sql(f"UPDATE queries_row SET {column} = {value} RETURNING id") == [(1,), (2,)]
+    with pytest.raises((DataError, IntegrityError)):
+        applied(state, ops.AlterField("Row", "data", field(null=True)))
+
+
+def test_a_column_gets_its_index_with_its_new_name(state: ProjectState) -> None:
+    state = applied(state, ops.AddField("Row", "data", models.TextField(null=True)))
+    indexed = (
+        "SELECT 1 FROM pragma_index_list('queries_row') AS l, pragma_index_info(l.name) AS i WHERE i.name = '{}'"
+    )
+    state = applied(state, ops.AlterField("Row", "data", models.TextField(null=True, db_index=True, db_column="b")))
+    assert sql(indexed.format("b"))
+    applied(state, ops.AlterField("Row", "data", models.TextField(null=True)))
+    assert not sql(indexed.format("data"))
