@@ -122,7 +122,11 @@ RULES: Final = (
     ),
     Rule(r"'uuid'", "A UUID is stored as 32 digits here. Write it without hyphens.", silent=True),
     Rule(r"\brandom\(\) ?[-+*/<>]", "random() gives a 64-bit integer here. Write rand().", silent=True),
-    Rule(r"^CREATE .*\w (?:BIG)?SERIAL\b", "Write integer PRIMARY KEY AUTOINCREMENT for SERIAL.", silent=True),
+    Rule(
+        r"^(?:CREATE|ALTER) .*(?:[(,] ?| ADD (?:COLUMN )?+(?:IF NOT EXISTS )?+)[^ (),]+ (?:BIG|SMALL)?SERIAL[248]?\b",
+        "SERIAL gives no numbers here. Write integer PRIMARY KEY AUTOINCREMENT, in CREATE TABLE.",
+        silent=True,
+    ),
     Rule(
         rf"{_ORDER}__null__\w*(?: ASC| DESC)?(?! ?\w* NULLS)(?: ?[,);]| LIMIT|$)",
         "NULL sorts first here. Write NULLS LAST, or DESC NULLS FIRST.",

@@ -137,6 +137,21 @@ def test_sql_that_works_alike_is_no_finding(databases, judge, sql):
     assert judge(sql) == []
 
 
+@pytest.mark.parametrize("kind", ["serial", "BIGSERIAL", "smallserial", "serial8"])
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "CREATE TABLE post (id {})",
+        'CREATE TABLE post (a text,\n "my id" {})',
+        "ALTER TABLE sale ADD COLUMN number {}",
+    ],
+)
+def test_a_serial_column_is_a_finding_but_a_column_of_that_name_is_not(judge, sql, kind):
+    assert any("SERIAL" in advice for each in judge(sql.format(kind)) for advice in each.advice)
+    for other in ("ADD COLUMN {} text", "RENAME name TO {}", "ADD x int REFERENCES {}(id)"):
+        assert judge(f"ALTER TABLE sale {other.format(kind)}") == []
+
+
 def test_every_rule_applies_to_some_statement(judge):
     others = [
         "SELECT tags[1] FROM post",
