@@ -1,7 +1,5 @@
 """The Django app: commands, system checks and the admin page. It also opens the nodes when a web server starts."""
 
-from __future__ import annotations
-
 from django.apps import AppConfig
 from django.conf import settings
 from django.core import checks

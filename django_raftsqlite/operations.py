@@ -44,11 +44,7 @@ class DatabaseOperations(SQLiteDatabaseOperations):
     compiler_module = "django_raftsqlite.compiler"
 
     def for_update_sql(
-        self,
-        nowait: bool = False,
-        skip_locked: bool = False,
-        of: Sequence[Any] = (),
-        no_key: bool = False,
+        self, nowait: bool = False, skip_locked: bool = False, of: Sequence[Any] = (), no_key: bool = False
     ) -> str:
         """Return the comments that tell the driver what a SELECT locks, since SQLite has no such clause."""
         marker = FOR_UPDATE_NOWAIT if nowait else FOR_UPDATE_SKIP_LOCKED if skip_locked else FOR_UPDATE

@@ -42,10 +42,9 @@ __all__ = [
 divergence_detected = Signal()
 """Sent when a node's content is found to differ from what the cluster decided.
 
-Arguments: ``node``, ``member`` (the one that differs), ``suspect`` (bool: whether ``member``
-stops serving; otherwise there is no majority to decide between ``node`` and ``member``, and both continue),
-``reason`` (str), ``index`` (the log index at which a comparison found it, or None). A receiver can neither read nor
-write a suspect node's database.
+Arguments: ``node``, ``member`` (the one that differs), ``suspect`` (bool: whether ``member`` stops serving; otherwise
+there is no majority to decide between ``node`` and ``member``, and both continue), ``reason`` (str), ``index`` (the
+log index at which a comparison found it, or None). A receiver can neither read nor write a suspect node's database.
 """
 
 leader_changed = Signal()
@@ -63,9 +62,8 @@ Arguments: ``node``, ``leader``, ``index`` (the log index up to which it had to 
 member_changed = Signal()
 """Sent by each node when it learns that a change of the cluster's members is committed.
 
-Arguments: ``node``, ``member``, ``change`` ("added", "promoted" to a voter, "learner": a
-voter no longer, "readmitted": a voter that lost its disk, as a newcomer; or "removed"), ``index`` (the log index of
-the change).
+Arguments: ``node``, ``member``, ``change`` ("added", "promoted" to a voter, "learner": a voter no longer,
+"readmitted": a voter that lost its disk, as a newcomer; or "removed"), ``index`` (the log index of the change).
 """
 
 later_failed = Signal()

@@ -1,7 +1,5 @@
 """``path("raft/", include("django_raftsqlite.urls"))``: public probes, and the protected status and metrics."""
 
-from __future__ import annotations
-
 from django.urls import path
 
 from . import views

@@ -1,7 +1,5 @@
 """The table through which messages travel. Its ids put them in one order for all processes."""
 
-from __future__ import annotations
-
 import enum
 from typing import NamedTuple
 

@@ -3,7 +3,7 @@
 - ``connection.py`` and ``cursor.py``: PEP 249's Connection and Cursor.
 - ``executor.py``: routes each statement to a local reader, to the open transaction, or to the node.
 - ``reading.py``: runs reads on this node's file, and streams long results.
-- ``iterating/``: keeps the unread rows of a long SELECT out of memory.
+- ``spool.py``: keeps the unread rows of a long SELECT out of memory.
 - ``freshness.py``: the read levels, and the wait that each level requires.
 - ``transaction.py``: what all transactions share. ``activity.py``: a transaction's id, age and work.
 - ``serializable.py``: a serializable transaction, with a drawing of its states.

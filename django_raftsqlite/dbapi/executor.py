@@ -40,14 +40,13 @@ from .counting import Counting, Inserted
 from .errors import from_reader, from_statement, operational
 from .freshness import LOCAL, Freshness, ensure
 from .functions import Functions
-from .iterating.unwritten import read_from_file
 from .literals import MAX_PARAMETERS, with_literals
 from .locking.owner import RowLocked
 from .read_committed.transaction import ReadCommittedTransaction
 from .reading import Answer, Reader, Readers, bind, moment
 from .script import Read
 from .serializable import SerializableTransaction
-from .transaction import Transaction
+from .transaction import Transaction, read_from_file
 from .types import adapt_all
 from .waiting.deadline import Deadline, Limits, wait_for_write_lock
 from .waiting.modes import POLICIES, Mode, Policy

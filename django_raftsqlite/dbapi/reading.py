@@ -31,8 +31,8 @@ from ..sqlite.replay.execution import describe
 from ..sqlite.sql.direct_writes import Schema
 from .counting import Inserted
 from .errors import from_reader, operational
-from .iterating.spool import Spool
 from .script import Read
+from .spool import Spool
 from .types import Columns, adapt_all, bindable, named
 
 _T = TypeVar("_T")

@@ -11,7 +11,7 @@ from typing import NamedTuple
 import apsw
 
 from ..common.interruptions import on_interruption
-from ..exceptions import Error, TransactionConflict
+from ..exceptions import Error, HostLost, TransactionConflict, Unavailable
 from ..node.api import Ended, LeaseLost, LockTimeouts, Node, Urgency, WriteSession
 from ..sqlite.entry import Base, Counts, Fence, NewIds, Parameters, Result, Statement
 from ..sqlite.errors import StatementError
@@ -22,7 +22,7 @@ from ..sqlite.text import has_keyword, quoted
 from .activity import Activity
 from .counting import Inserted
 from .errors import from_statement, operational
-from .reading import Reader, Readers, moment
+from .reading import Answer, Reader, Readers, moment
 from .script import Read
 from .waiting.deadline import Deadline
 from .waiting.lease_client import LeaseClient
@@ -399,3 +399,32 @@ class Transaction(ABC):
                 self.session.rollback()
         finally:
             self.close_snapshot(undo=undo)
+
+
+def read_from_file(
+    transaction: Transaction, node: Node, readers: Readers, select: Callable[[Reader], Answer]
+) -> Answer | None:
+    """Run ``select`` on a reader that sees the state of the write session. Return None if there is no such reader.
+
+    The session returns all rows at once. Until the first write, a reader gives the same rows, and can spool them.
+    """
+    for _ in range(3):
+        transaction.execute("SELECT 1", None, writes=False)  # revalidates the transaction if its session is outdated
+        assert transaction.session is not None
+        base = transaction.session.base
+        try:  # The speculative connection may show COMMITs that are still under way.
+            if read_base(readers.idle().connection) != base:
+                node.reach(base.lineage, base.version, timeout=node.config.timeout)
+        except (Unavailable, HostLost):
+            return None
+        reader = readers.idle()
+        reader.connection.execute("BEGIN")
+        try:
+            if read_base(reader.connection) == base:
+                answer = select(reader)
+                readers.drain()  # a revalidation must compare all rows
+                return answer
+        finally:
+            if reader.connection.in_transaction:
+                reader.connection.execute("COMMIT")
+    return None

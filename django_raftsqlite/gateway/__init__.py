@@ -13,8 +13,6 @@ Services use only the core's types and constants exported here. This internal pa
 - ``files.py``: access to a node's database file from a helper process.
 """
 
-from __future__ import annotations
-
 from ..dbapi.connection import Connection
 from ..dbapi.errors import from_reader
 from ..dbapi.freshness import LOCAL, Freshness, SeenState, begin_request, end_request, expire_barriers

@@ -1,7 +1,5 @@
 """``path("rqlite/", include("django_raftsqlite.http.urls"))``: rqlite's HTTP API within a project."""
 
-from __future__ import annotations
-
 from django.urls import re_path
 
 from .views import serve

@@ -279,8 +279,7 @@ class RequestSender:
                 outcome = self._execute(part, monotonic() + timeout, None)
             except CommitOutcomeUnknown as error:
                 raise Unavailable(
-                    f"the transaction was not executed, because a part of it was not replicated: {error}",
-                    "too slow",
+                    f"the transaction was not executed, because a part of it was not replicated: {error}", "too slow"
                 ) from error
             finally:
                 self.origin.forget(part)

@@ -73,8 +73,7 @@ class WriteLockWatcher:
         while self._await_need():
             try:
                 transaction = self._backends.call_idempotent(
-                    lambda backend, left: backend.next_to_yield(self.id, timeout=left),
-                    monotonic() + POLL_SECONDS,
+                    lambda backend, left: backend.next_to_yield(self.id, timeout=left), monotonic() + POLL_SECONDS
                 )
             except OperationalError:  # without a host, no transaction has the write lock
                 time.sleep(RETRY_SECONDS)

@@ -1,7 +1,5 @@
 """The monotonic clock that the consensus layer shares with pysyncobj."""
 
-from __future__ import annotations
-
 import pysyncobj.syncobj as library
 
 

@@ -478,8 +478,7 @@ class RaftDriver:
                 replica.log.use_flat_file()
             except OSError as error:
                 logger.warning(
-                    "Cannot use the Raft log's flat file, so writes are a little slower until a restart: %s",
-                    error,
+                    "Cannot use the Raft log's flat file, so writes are a little slower until a restart: %s", error
                 )
 
     def prefer(self, willing: frozenset[str]) -> None:

@@ -543,9 +543,7 @@ def decode_entry(data: bytes) -> Entry:
 
 def encode_result(result: Result | None) -> Any:
     """Return a result as built-in types that msgpack can encode."""
-    if result is None:
-        return None
-    return (result.columns, result.rows, result.rowcount, result.lastrowid)
+    return None if result is None else (result.columns, result.rows, result.rowcount, result.lastrowid)
 
 
 def decode_result(value: Any) -> Result | None:

@@ -137,11 +137,7 @@ class _Record(ctypes.Structure):
 class _UnixFile(ctypes.Structure):
     """The beginning of struct unixFile (os_unix.c)."""
 
-    _fields_ = [
-        ("_methods", ctypes.c_void_p),
-        ("_vfs", ctypes.c_void_p),
-        ("inode", ctypes.POINTER(_Record)),
-    ]
+    _fields_ = [("_methods", ctypes.c_void_p), ("_vfs", ctypes.c_void_p), ("inode", ctypes.POINTER(_Record))]
 
 
 def _static_mutexes() -> list[tuple[Callable[[], object], Callable[[], object]]]:

@@ -1,7 +1,5 @@
 """The modes and keys of row locks."""
 
-from __future__ import annotations
-
 from .entry import RowLock
 
 LOCKED, CHANGED, KEY, UNIQUE_VALUE, SHARED = 1, 2, 4, 8, 16

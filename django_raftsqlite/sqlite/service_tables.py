@@ -4,8 +4,6 @@ The core cannot import the services, so their names and statements are repeated 
 ``tests/unit/django/test_service_tables.py`` compares this module with the SQL that the services really send.
 """
 
-from __future__ import annotations
-
 import re
 
 PREFIX = "raftsqlite_"

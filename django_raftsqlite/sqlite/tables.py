@@ -202,15 +202,7 @@ def save_state(connection: apsw.Connection, state: State) -> None:
     connection.execute(
         "UPDATE _raftsqlite_state SET applied_index = ?, applied_term = ?, lineage = ?, version = ?, last = ?,"
         " digest = ?, time = ?",
-        (
-            state.applied_index,
-            state.applied_term,
-            state.lineage,
-            state.version,
-            state.last,
-            state.digest,
-            state.time,
-        ),
+        (state.applied_index, state.applied_term, state.lineage, state.version, state.last, state.digest, state.time),
     )
 
 

@@ -4,8 +4,6 @@
 tables of the ``database``, and ``transfer`` copies them from and to a directory.
 """
 
-from __future__ import annotations
-
 from .backend import GroupStorage, validate_size
 from .database import NoRoom
 from .store import FileChanged, FileTooLarge

@@ -41,7 +41,7 @@ def tokens() -> list[str]:
 def may_look(request: HttpRequest) -> bool:
     """Whether this request may see status and metrics. Raises ImportError for a wrong RAFTSQLITE_STATUS_ACCESS."""
     scheme, _, token = request.headers.get("Authorization", "").partition(" ")
-    if scheme.lower() == "bearer" and _is_token(token.strip()):
+    if scheme.lower() == "bearer" and any(hmac.compare_digest(token.strip().encode(), t.encode()) for t in tokens()):
         return True
     rule = getattr(settings, "RAFTSQLITE_STATUS_ACCESS", None)
     if rule is not None:
@@ -68,7 +68,3 @@ def guarded(view: View) -> View:
         )
 
     return guard
-
-
-def _is_token(given: str) -> bool:
-    return any(hmac.compare_digest(given.encode(), token.encode()) for token in tokens())

@@ -63,7 +63,7 @@ def jobs():
     from django.db.models import F
 
     from django_raftsqlite import locks, notices
-    from django_raftsqlite.dbapi.iterating import spool
+    from django_raftsqlite.dbapi import spool
     from django_raftsqlite.node import process
     from django_raftsqlite.node.registry import close_nodes
 

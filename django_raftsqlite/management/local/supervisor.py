@@ -41,9 +41,8 @@ class Supervisor:
     The programs in ``afterwards`` are run once, one after the other, as soon as there is a leader; then ``done`` is
     announced. When one fails, those after it are not run.
 
-    :meth:`run` owns everything, in one thread, which must be the main thread or outlive the children.
-    :meth:`stop` and :meth:`roll` may be called by signal handlers and other threads. ``probe`` is called by a
-    thread of its own.
+    :meth:`run` owns everything, in one thread, which must be the main thread or outlive the children. :meth:`stop`
+    and :meth:`roll` may be called by signal handlers and other threads. ``probe`` is called by a thread of its own.
     """
 
     def __init__(

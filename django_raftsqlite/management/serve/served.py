@@ -107,9 +107,8 @@ class Services:
     """Keeps ``lasting`` running, and replaces those children after a reload if ``check`` succeeds.
 
     A child that was asked to stop is killed after ``grace`` seconds. ``reloaded`` is called when a reload has ended.
-    No children run after :meth:`pause`, or while ``obstacle()`` gives a reason.
-    The main thread owns everything, and its signal handlers may call :meth:`reload`, :meth:`reopen_logs` and
-    :meth:`wake`.
+    No children run after :meth:`pause`, or while ``obstacle()`` gives a reason. The main thread owns everything, and
+    its signal handlers may call :meth:`reload`, :meth:`reopen_logs` and :meth:`wake`.
     """
 
     def __init__(

@@ -33,9 +33,7 @@ def add(verbs: Verbs) -> None:
         "--yes", action="store_true", help="abort the request; without --yes, only print it, with exit status 1"
     )
     parser.add_argument(
-        "--lose-later-writes",
-        action="store_true",
-        help="also lose the later writes that depend on the request",
+        "--lose-later-writes", action="store_true", help="also lose the later writes that depend on the request"
     )
     add_timeout(parser, 30.0)
     add_database(parser)

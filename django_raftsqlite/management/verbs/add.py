@@ -8,10 +8,7 @@ from ..members import CHANGE_TIMEOUT_SECONDS, change_members
 
 
 def add(verbs: Verbs) -> None:
-    parser = verbs.add_parser(
-        "add",
-        help="add a member; it becomes a voter when it has caught up",
-    )
+    parser = verbs.add_parser("add", help="add a member; it becomes a voter when it has caught up")
     parser.add_argument("address", metavar="HOST:PORT", help='its OPTIONS["node"]')
     parser.add_argument("--learner", action="store_true", help="never let it vote: a read replica")
     add_timeout(parser, CHANGE_TIMEOUT_SECONDS)

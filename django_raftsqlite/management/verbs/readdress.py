@@ -11,14 +11,10 @@ from ..members import address_in
 
 def add(verbs: Verbs) -> None:
     parser = verbs.add_parser(
-        "readdress",
-        help="change the addresses of all members; run it on each member while all are stopped",
+        "readdress", help="change the addresses of all members; run it on each member while all are stopped"
     )
     parser.add_argument(
-        "addresses",
-        nargs="+",
-        metavar="OLD=NEW",
-        help="a member's old and new HOST:PORT; the same on all members",
+        "addresses", nargs="+", metavar="OLD=NEW", help="a member's old and new HOST:PORT; the same on all members"
     )
     add_database(parser)
 

@@ -30,8 +30,7 @@ ATTEMPTS = 5
 
 def add(verbs: Verbs) -> None:
     worker = verbs.add_parser(
-        "worker",
-        help="run the tasks of django-tasks-db, including those left by a worker that was lost",
+        "worker", help="run the tasks of django-tasks-db, including those left by a worker that was lost"
     )
     worker.add_argument(
         "--queue",

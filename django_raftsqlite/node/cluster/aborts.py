@@ -415,12 +415,7 @@ class Aborts(NodePart):
             )
         text = f"log entry {entry} cannot be applied ({blocked.reason}): {advice}"
         position, later = blocked.position, self._later
-        status: UndecidedStatus = {
-            "index": entry,
-            "position": position,
-            "abortable": not past,
-            "text": text,
-        }
+        status: UndecidedStatus = {"index": entry, "position": position, "abortable": not past, "text": text}
         if later is not None and (later.entry, later.position) == (entry, position) and _all_counted(later, view):
             status["later_writes"] = {"dependent": later.dependent, "text": str(later)}
         return status

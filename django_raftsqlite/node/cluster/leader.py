@@ -63,9 +63,8 @@ class Leader:
     """The component that orders writes and grants the write lease while this node leads, and is idle otherwise.
 
     A new leader does not know which node holds the lease. Until the members have resent their claims and pending
-    requests, only its COMMITs enter the log, and no lease or row lock is granted.
-    Otherwise the rows that a transaction has read under
-    the lease could change. The wait is short, because safety does not depend on it.
+    requests, only its COMMITs enter the log, and no lease or row lock is granted. Otherwise the rows that a
+    transaction has read under the lease could change. The wait is short, because safety does not depend on it.
 
     - ``view`` is kept up to date by :class:`~.leader_client.LeaderClient`.
     - ``stopped`` means that no more entries are proposed.

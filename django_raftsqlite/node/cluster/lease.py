@@ -140,10 +140,7 @@ class LeaseQueue:
     """
 
     def __init__(
-        self,
-        host: Host,
-        held: Callable[[float], object] = lambda _seconds: None,
-        lease_timeout: float | None = None,
+        self, host: Host, held: Callable[[float], object] = lambda _seconds: None, lease_timeout: float | None = None
     ) -> None:
         """Create the queue.
 

@@ -234,11 +234,7 @@ class SnapshotTarget:
                 transfer.source,
                 transfer.size / 2**20,
                 there / 2**20,
-                extra={
-                    "raft_event": "snapshot_begun",
-                    "raft_member": transfer.source,
-                    "raft_index": transfer.index,
-                },
+                extra={"raft_event": "snapshot_begun", "raft_member": transfer.source, "raft_index": transfer.index},
             )
             self._request_pieces(transfer)
 

@@ -64,9 +64,7 @@ def exact(node: Any, compiler: Any) -> Sql:
         write: Writer = rule_for(EXACT_FORMS, node)
         return write(node, compiler)
     found, sql = type_of(node), ordinary(node, compiler)
-    if found.kind != "numeric":
-        return sql
-    return call("pg1_decimal", sql, literal(found.places))
+    return call("pg1_decimal", sql, literal(found.places)) if found.kind == "numeric" else sql
 
 
 def literal(number: int | None) -> Sql:

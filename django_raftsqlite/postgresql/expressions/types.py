@@ -153,9 +153,7 @@ class Formula:
 
 def formula_of(node: Any) -> Any:
     """Return Django's expression for a project's own Func that computes a `numeric`, or else None."""
-    if not isinstance(node, models.Func) or not writes_own_sql(node):
-        return None
-    return _formula_of(node)
+    return _formula_of(node) if isinstance(node, models.Func) and writes_own_sql(node) else None
 
 
 @memoized

@@ -412,9 +412,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
 
         The entry is sent to the followers before this member's log is synced.
         """
-        if not self.is_leader:
-            return None
-        return self._append(REGULAR + payload)
+        return self._append(REGULAR + payload) if self.is_leader else None
 
     def append_members(self, members: Members) -> tuple[int, int] | None:
         """Append a configuration and return the entry's (index, term); return None if this member does not lead.
@@ -422,9 +420,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         The configuration takes effect at once. The caller must ensure that the previous configuration and an entry of
         the current term are committed (audit M1, M3).
         """
-        if not self.is_leader:
-            return None
-        return self._append(CONFIGURATION + members.encode())
+        return self._append(CONFIGURATION + members.encode()) if self.is_leader else None
 
     def append_abort_record(self, step: AbortPhase, subject: int, payload: bytes) -> None:
         """Append a record that proposes, finalizes or withdraws an abort of the log entry at index ``subject``.

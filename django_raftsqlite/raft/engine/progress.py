@@ -68,9 +68,7 @@ class Progress:
     @property
     def open(self) -> bool:
         """Whether the leader may send the peer more entries without waiting for an acknowledgement."""
-        if self.probing:
-            return not self.in_flight
-        return self.in_flight_bytes < WINDOW_BYTES
+        return not self.in_flight if self.probing else self.in_flight_bytes < WINDOW_BYTES
 
 
 class Pace:

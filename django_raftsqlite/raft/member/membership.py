@@ -411,11 +411,7 @@ class Membership:
             return {**reply, "leader": self.raft.leader or ""}
         try:
             changed = admitted(
-                self.log.members,
-                peer,
-                self.peers.id_of(peer),
-                learner=message["learner"],
-                again=message["again"],
+                self.log.members, peer, self.peers.id_of(peer), learner=message["learner"], again=message["again"]
             )
             if changed is not None:
                 if self._closed_in == self.raft.term:

@@ -309,11 +309,7 @@ class Handshake:
     """
 
     def __init__(
-        self,
-        identity: Identity,
-        *,
-        dial: str | None = None,
-        certificate: Certificate | None = None,
+        self, identity: Identity, *, dial: str | None = None, certificate: Certificate | None = None
     ) -> None:
         self._identity = identity
         self._dial = dial

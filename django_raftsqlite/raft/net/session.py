@@ -13,15 +13,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from ...common.addresses import split_address, with_port
 from .frames import KEEPALIVE, MAX_FRAME, FrameDecoder, FrameError
-from .handshake import (
-    Certificate,
-    Handshake,
-    HandshakeError,
-    NotMember,
-    NotYetKnown,
-    OutOfTurn,
-    Unfit,
-)
+from .handshake import Certificate, Handshake, HandshakeError, NotMember, NotYetKnown, OutOfTurn, Unfit
 
 if TYPE_CHECKING:
     from .transport import Transport

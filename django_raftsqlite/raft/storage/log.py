@@ -505,9 +505,7 @@ class RaftLog(Journal):  # type: ignore[misc]
 
     def term_at(self, index: int) -> int | None:
         """Return the term of the entry at ``index``, or None if the log lacks the entry."""
-        if not self.first_index <= index <= self.last_index:
-            return None
-        return self.entry(index)[2]
+        return self.entry(index)[2] if self.first_index <= index <= self.last_index else None
 
     def checksums(self, indexes: Collection[int]) -> dict[int, Mark]:
         """Return the term and checksum for each of ``indexes`` that the log holds, without reading the commands."""
@@ -556,9 +554,7 @@ class RaftLog(Journal):  # type: ignore[misc]
     def __getitem__(self, item: int | slice) -> Entry | LogSlice:
         """Return an entry by position from the log's start, as pysyncobj expects; a slice gives a lazy view."""
         indexes = range(self.first_index, self.last_index + 1)
-        if isinstance(item, slice):
-            return LogSlice(self, indexes[item])
-        return self.entry(indexes[item])
+        return LogSlice(self, indexes[item]) if isinstance(item, slice) else self.entry(indexes[item])
 
     def __len__(self) -> int:
         return self.last_index - self.first_index + 1

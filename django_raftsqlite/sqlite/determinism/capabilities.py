@@ -104,13 +104,7 @@ _SETTINGS: Final = (
 )
 """The `SQLITE_DBCONFIG_...` settings on which a statement may depend."""
 
-_PRAGMAS: Final = (
-    "analysis_limit",
-    "automatic_index",
-    "full_column_names",
-    "query_only",
-    "short_column_names",
-)
+_PRAGMAS: Final = ("analysis_limit", "automatic_index", "full_column_names", "query_only", "short_column_names")
 """The pragmas that may affect statements, and whose values members therefore compare.
 
 The pragmas in :data:`~..sql.pragmas.STATE` need no comparison, because each transaction carries their values.

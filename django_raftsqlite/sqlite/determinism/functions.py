@@ -68,7 +68,7 @@ class FunctionRegistry:
             for (name, _), registered in self._names.items()
             if name not in _OURS
             and not name.startswith(POSTGRESQL_PREFIXES)
-            and not (_is_djangos(registered) or _is_postgresqls(registered))
+            and not _is_from(registered, "django.db.", POSTGRESQL_MODULES)
         )
 
     def create_function(
@@ -198,10 +198,9 @@ class StatementCounters:
     """The values of `changes()`, `total_changes()` and `last_insert_rowid()` on one connection.
 
     The values must not depend on the connection's history, which differs between nodes (after restarts) and between
-    the speculative and apply connections. So every transaction begins with all counters at 0
-    (:meth:`restart`). A statement that reads a counter carries the values from the connection that issued it
-    (:meth:`continue_from`). This class replaces the first two SQL functions. For `last_insert_rowid()`, it sets
-    SQLite's own value.
+    the speculative and apply connections. So every transaction begins with all counters at 0 (:meth:`restart`). A
+    statement that reads a counter carries the values from the connection that issued it (:meth:`continue_from`). This
+    class replaces the first two SQL functions. For `last_insert_rowid()`, it sets SQLite's own value.
     """
 
     def __init__(self, connection: apsw.Connection) -> None:
@@ -307,7 +306,7 @@ def register(
         if original is not None:
             scalar(name, _uuid_function(version, dashes="-" in str(original())), 0)
     search = registry.registered("regexp", 2)
-    if search is not None and _is_djangos(search):
+    if search is not None and _is_from(search, "django.db."):
         scalar("regexp", limited(search, registry.search_seconds), 2, deterministic=True)
     for name, narg, bounded in _BOUNDED:
         original = registry.registered(name, narg)
@@ -332,12 +331,8 @@ def _log_time(connection: apsw.Connection) -> Callable[[], int]:
     return log_time
 
 
-def _is_djangos(function: object) -> bool:
-    return str(getattr(function, "__module__", "")).startswith("django.db.")
-
-
-def _is_postgresqls(function: object) -> bool:
-    return str(getattr(function, "__module__", "")).startswith(POSTGRESQL_MODULES)
+def _is_from(function: object, *packages: str) -> bool:
+    return str(getattr(function, "__module__", "")).startswith(packages)
 
 
 def _forget_changes(connection: apsw.Connection) -> None:

@@ -1,7 +1,5 @@
 """The version of the stemmer, on which the results of full-text search depend, and which members compare."""
 
-from __future__ import annotations
-
 from functools import cache
 from importlib import import_module
 from importlib.metadata import PackageNotFoundError, version

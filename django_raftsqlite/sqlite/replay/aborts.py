@@ -43,11 +43,7 @@ class Cause(StrEnum):
     ERROR = "an error"
 
 
-_CODES = {
-    Cause.NO_ROOM: apsw.SQLITE_FULL,
-    Cause.NO_MEMORY: apsw.SQLITE_NOMEM,
-    Cause.TOO_SLOW: apsw.SQLITE_INTERRUPT,
-}
+_CODES = {Cause.NO_ROOM: apsw.SQLITE_FULL, Cause.NO_MEMORY: apsw.SQLITE_NOMEM, Cause.TOO_SLOW: apsw.SQLITE_INTERRUPT}
 _NO_ROOM = frozenset({apsw.SQLITE_FULL, apsw.SQLITE_IOERR_WRITE, apsw.SQLITE_IOERR_SHMSIZE})
 """The error codes that mean a lack of disk space. SQLite reports a quota or file size limit as a failed write."""
 

@@ -27,9 +27,7 @@ class Ledger:
 
     def origin(self, origin: bytes) -> OriginRecord | None:
         """Return the record of a writing process, or None if it is not registered. Do not change the record."""
-        if origin in self._changed:
-            return self._changed[origin]
-        return self._committed.get(origin)
+        return self._changed[origin] if origin in self._changed else self._committed.get(origin)
 
     def outcome(self, request: RequestId) -> Outcome | None:
         """Return the stored outcome of a request, or None if none is stored or the sender is not registered."""

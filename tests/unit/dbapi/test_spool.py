@@ -11,8 +11,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from django_raftsqlite.dbapi import reading
-from django_raftsqlite.dbapi.iterating import spool
+from django_raftsqlite.dbapi import reading, spool
 from django_raftsqlite.exceptions import OperationalError, ProgrammingError, TransactionConflict
 
 ROWS = 1000

@@ -12,13 +12,13 @@ from typing import IO
 import apsw
 import msgpack
 
-from ...common.disks import NO_SPACE_ERRNOS
-from ...common.interruptions import raise_if_interruption, suppress
-from ...exceptions import Error, OperationalError
-from ...node.disk_space import MAX_FLOOR_BYTES, SHARE
-from ...sqlite.entry import Row, pack
-from ...sqlite.free_space import best_place
-from ..errors import coded
+from ..common.disks import NO_SPACE_ERRNOS
+from ..common.interruptions import raise_if_interruption, suppress
+from ..exceptions import Error, OperationalError
+from ..node.disk_space import MAX_FLOOR_BYTES, SHARE
+from ..sqlite.entry import Row, pack
+from ..sqlite.free_space import best_place
+from .errors import coded
 
 MEMORY_BYTES = 1024 * 1024
 """The size up to which a spool needs no file."""
