@@ -171,16 +171,20 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
                 super().remove_field(model, field)
 
     def _alter_field(self, model, old_field, new_field, *args, **kwargs):
-        if old_field.column != new_field.column and not old_field.remote_field:
-            same = copy(new_field)
-            same.column = same.db_column = old_field.column
-            before, after = ((each.db_index, each.db_check(self.connection)) for each in (old_field, same))
-            if before != after and self.column_sql(model, old_field) == self.column_sql(model, same):
-                self.alter_field(model, old_field, same)  # Django would only rename the column
-                old_field = same
+        same = copy(new_field)
+        same.column = same.db_column = old_field.column
+        same.db_index = old_field.db_index and new_field.db_index
+        is_renamed = old_field.column != new_field.column and not (old_field.remote_field or new_field.remote_field)
+        # Django only renames such a column, and overlooks its check and index.
+        is_renamed = is_renamed and self.column_sql(model, old_field) == self.column_sql(model, new_field)
+        if is_renamed and len({(each.db_index, each.db_check(self.connection)) for each in (old_field, same)}) > 1:
+            self.alter_field(model, old_field, same)
+            old_field = same
         with self._room_for(model, new_field, old_field):
             if not InPlace(self).alter_field(model, old_field, new_field):
                 super()._alter_field(model, old_field, new_field, *args, **kwargs)  # type: ignore[misc]
+        for statement in self._field_indexes_sql(model, new_field) if is_renamed and not old_field.db_index else ():  # type: ignore[attr-defined]
+            self.execute(statement, None)
 
     def _room_for(self, model: Any, field: Any, *former: Any) -> AbstractContextManager[None]:
         """Return the context in which a field takes its column, though an undeclared column may have that name."""

@@ -236,5 +236,7 @@ def test_a_column_gets_its_index_with_its_new_name(state: ProjectState) -> None:
     )
     state = applied(state, ops.AlterField("Row", "data", models.TextField(null=True, db_index=True, db_column="b")))
     assert sql(indexed.format("b"))
+    reuse = ops.AddField("Row", "again", models.TextField(null=True, db_index=True, db_column="data"))
+    state = applied(state, reuse, ops.RemoveField("Row", "again"))
     applied(state, ops.AlterField("Row", "data", models.TextField(null=True)))
     assert not sql(indexed.format("data"))
