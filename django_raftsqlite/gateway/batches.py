@@ -371,6 +371,7 @@ class Sender:
         except Exception as error:
             batch.answers.set_exception(error)
         else:
+            self._moved = monotonic()  # a paced caller must not take a long series of these for an outage
             batch.answers.set_result(answers)
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import re
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -22,7 +21,7 @@ from ..replay.write_sets import hash_definition, reservation
 from ..service_tables import PREFIX
 from ..sql.pragmas import StatePragmas
 from ..sql.table_keys import TableKeys, read_table_keys
-from ..text import target_table
+from ..text import ONE_ROW, target_table
 from .commands import Replay
 from .locking import Locking, replay, with_new_ids
 from .touched_rows import LargeWrite
@@ -32,7 +31,6 @@ logger = logging.getLogger("django_raftsqlite.sqlite")
 VIEWS_KEPT = 8
 """The number of views that a process keeps open. It opens more only for statements that have waited for one."""
 VIEW_WAIT_SECONDS = 0.1
-_ONE_ROW = re.compile(r"INSERT INTO [^()]+\([^()]+\) VALUES \([^()]+\)(?: RETURNING [^()]+)?")
 
 
 class NoView(Exception):
@@ -136,7 +134,7 @@ class View:
 
     def next_id(self, sql: str) -> NewIds | None:
         """Return the id that an INSERT of one row would take from a counter, unless it may lock anything else."""
-        table = self._keys_of(target_table(sql)) if _ONE_ROW.fullmatch(sql) else None
+        table = self._keys_of(target_table(sql)) if ONE_ROW.fullmatch(sql) else None
         if table is None or not (table.automatic and table.reservable) or table.uniques or table.has_triggers:
             return None
         first = self._connection.execute(table.highest_id, (table.name,)).get + 1

@@ -24,7 +24,7 @@ from ..entry import RowLock
 from ..lock_modes import KEY, LOCKED, SHARED, WHOLE
 from ..service_tables import NOT_DERIVED
 from ..tables import DEFINITIONS, load_number, read_protocol
-from ..text import DML, Token, folded, replaces, target_table, tokens, traits, uses_fail
+from ..text import DML, ONE_ROW, Token, folded, replaces, target_table, tokens, traits, uses_fail
 from ..text import names as names_in
 from .classify import Classified, may_count
 from .expressions import COSTLY, SEARCHING, any_long, is_bounded
@@ -132,10 +132,10 @@ class Schema:
 
     def may_keep_rows(self, sql: str) -> bool:
         """Return whether a statement that violates a constraint may keep its earlier rows."""
-        is_declared = bool(self.failing) and (
-            target_table(sql) in self.failing or target_table(sql) in self.spreading
-        )
-        return traits(sql).dml and (is_declared or uses_fail(sql))
+        if not (traits(sql).dml and (self.failing or uses_fail(sql))):
+            return False
+        is_failing = uses_fail(sql) or target_table(sql) in self.failing
+        return target_table(sql).lower() in self.reacting or (is_failing and not ONE_ROW.fullmatch(sql))
 
     def _removes_keys(self, sql: str, classified: Classified) -> bool:
         return classified.keyword == "DELETE" or replaces(sql) or not classified.updated.isdisjoint(self.keys)

@@ -15,6 +15,7 @@ from ledger.models import Account, Event
 from django_raftsqlite import CommitOutcomeUnknown, Unavailable, batches, later, reads, retry
 from django_raftsqlite import exceptions as driver
 from django_raftsqlite.consistency import UserSession
+from django_raftsqlite.gateway import gateway
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.status import node_figures, node_of
 from tests.support.django_tests import run_as_test
@@ -185,6 +186,32 @@ def test_a_sender_that_is_too_fast_waits_until_the_queue_stalls_and_later_never_
     monkeypatch.setattr(batches.batches, "STALLED_SECONDS", 0.01)
     batches.send([(INSERT, ["stalled", 1])])
     assert node_figures()["counters"]["dropped"] == before + 2
+
+
+def test_writes_that_run_one_by_one_keep_the_queue_from_counting_as_stalled() -> None:
+    sender, moves = gateway("default").batches, []
+    with sender._changed:  # so that the thread takes all at once
+        for name in "abc":
+            answers = sender.send([("INSERT INTO ledger_account(name, balance) SELECT ?, 1", (name,))])
+            answers.add_done_callback(lambda _: moves.append(sender._moved))
+    assert sender.flush()
+    assert len(set(moves)) == 3
+
+
+def test_a_rule_with_fail_leaves_other_queued_writes_together(monkeypatch: pytest.MonkeyPatch) -> None:
+    with connection.cursor() as cursor:
+        cursor.execute(
+            "CREATE TABLE guarded(x UNIQUE ON CONFLICT FAIL, a REFERENCES ledger_account ON DELETE CASCADE)"
+        )
+        try:
+            with pytest.raises(IntegrityError):
+                batches.execute(["INSERT INTO guarded(x) VALUES (1), (1)"])
+            monkeypatch.setattr(batches.batches.Sender, "_run_alone", lambda *_: 1 / 0)
+            batches.execute([(INSERT, ["a", 1])])
+            batches.execute([("INSERT INTO guarded(x) VALUES (%s)", [2])])
+            assert cursor.execute("SELECT x FROM guarded").fetchall() == [(2,)]
+        finally:
+            cursor.execute("DROP TABLE guarded")
 
 
 def test_what_finds_no_room_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
