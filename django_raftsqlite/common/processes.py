@@ -1,7 +1,5 @@
 """Other processes: the interpreter that runs helpers, and the state of a process."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -128,5 +128,5 @@ def _require_same_words(connection: SQLiteConnection, index: str, module: str) -
     except (apsw.CorruptError, apsw.SQLError) as error:
         raise Refused(
             f"the search index {index} differs from its content table, so it cannot be copied as SQL: use a SQLite "
-            f"file instead, or first run INSERT INTO {index}({index}) VALUES('rebuild') at the source"
+            f"file. If it should index all rows, run INSERT INTO {index}({index}) VALUES('rebuild') at the source"
         ) from error

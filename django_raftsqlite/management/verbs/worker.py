@@ -4,7 +4,7 @@
 - A child process renews the lock while a task keeps Python's GIL. That works only if another process hosts the node,
   such as ``raft serve`` or ``raft node``.
 - A second SIGTERM, SIGINT or SIGQUIT raises SystemExit in the task, and a third kills the worker.
-- A child that a task forks ends where it leaves the task. As in ``multiprocessing``, it runs no ``atexit`` handlers.
+- A forked child ends where it leaves the task, without running ``atexit`` handlers.
 - A task also fails if it leaves a transaction open, or returns something that cannot be stored.
 - A task whose arguments do not fit its function waits, like one that cannot be imported.
 - If a worker was cut off and its task taken over, its success is stored unless another worker has finished first. Its

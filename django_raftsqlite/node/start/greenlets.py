@@ -1,7 +1,5 @@
 """The detection of gevent and eventlet, whose greenlets share one thread and therefore cannot host a node."""
 
-from __future__ import annotations
-
 import _thread
 
 

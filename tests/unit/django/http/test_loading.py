@@ -216,7 +216,7 @@ def test_an_index_that_differs_from_its_content_is_not_dumped(client: Client, mo
     client.execute(f'CREATE VIRTUAL TABLE "a b" USING {module}', f'INSERT INTO "a b"(rowid, body) VALUES{indexed}')
     refused = client.ask("GET", "/db/backup?fmt=sql")
     assert refused.status != 200 and b"differs from its content table" in refused.body
-    client.execute(re.findall(r"first run (.*) at the source", refused.body.decode())[0])
+    client.execute(re.findall(r"rows, run (.*) at the source", refused.body.decode())[0])
     dump = client.ask("GET", "/db/backup?fmt=sql").body
     client.execute('DROP TABLE "a b"', "DROP TABLE doc")
     assert load(client, dump) is None
