@@ -38,7 +38,7 @@ def test_exiting_hosts_and_new_leaders_cost_neither_an_id_nor_a_row_lock():
 
 
 def test_safety_does_not_rest_on_row_locks():
-    report = run(TROUBLED, switched_off=locks_expire_early)
+    report = run(replace(TROUBLED, seconds=4.0), switched_off=locks_expire_early)  # as above
     assert report.violation is None and report.read_committed > 20
 
 
