@@ -514,9 +514,9 @@ def test_a_large_request_has_more_time(client: Client, monkeypatch: pytest.Monke
     given: list[float] = []
     send = batches.Sender.execute
 
-    def noted(self: Any, asked: Any, *, atomic: bool, timeout: float) -> Any:
+    def noted(self: Any, asked: Any, *, timeout: float, **options: Any) -> Any:
         given.append(timeout)
-        return send(self, asked, atomic=atomic, timeout=timeout)
+        return send(self, asked, timeout=timeout, **options)
 
     monkeypatch.setattr(batches.Sender, "execute", noted)
     client.execute("CREATE TABLE t(x)", ["INSERT INTO t VALUES(?)", "x" * 2**20])
