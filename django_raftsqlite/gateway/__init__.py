@@ -17,6 +17,7 @@ from ..dbapi.connection import Connection
 from ..dbapi.errors import from_reader
 from ..dbapi.freshness import LOCAL, Freshness, SeenState, begin_request, end_request, expire_barriers
 from ..node.api import Availability, Ended, NodeConfig
+from ..node.registry import close_nodes
 from ..node.status_types import NodeStatus
 from ..node.telemetry.clocks import uptime
 from ..node.telemetry.releases import installed_release, is_outdated
@@ -55,6 +56,7 @@ __all__ = [
     "SQLiteValue",
     "SeenState",
     "begin_request",
+    "close_nodes",
     "end_request",
     "expire_barriers",
     "from_reader",

@@ -24,10 +24,11 @@ from django.db.models import Q
 from django.db.transaction import TransactionManagementError
 from django.utils import timezone
 
+from ..common import logs
 from ..common.clock import monotonic
 from ..consistency import reads
 from ..errors import LockLost, TransactionConflict, WriteAborted
-from ..gateway import NodeConfig, begin_request, end_request, gateway, installed_release, is_outdated
+from ..gateway import NodeConfig, begin_request, close_nodes, end_request, gateway, installed_release, is_outdated
 from ..gateway.connections import in_own_transaction, serializable
 from ..gateway.keeper import Keeper
 from ..locks import Held
@@ -278,8 +279,7 @@ class Worker:
         context: list[Any] = [TaskContext(task_result=result)] if task.takes_context else []
         begin_request()
         try:
-            with _ending_children():
-                return normalize_json(task.call(*context, *result.args, **result.kwargs))
+            return normalize_json(_ending_children(lambda: task.call(*context, *result.args, **result.kwargs)))
         finally:
             end_request()
             close_caches()  # as after a request: this task's misses must not affect the next one
@@ -346,12 +346,13 @@ class Worker:
                     raise
 
 
-@contextmanager
-def _ending_children() -> Iterator[None]:
-    """End a forked child that leaves the block. It would store the task's result, and go on as a second worker."""
+def _ending_children(call: Callable[[], Any]) -> Any:
+    """Call a task, and end a forked child that leaves it. That would store a result, and go on as a second worker."""
     parent, status = os.getpid(), 0
     try:
-        yield
+        value = call()
+        if os.getpid() == parent:
+            return value
     except BaseException as error:
         if os.getpid() == parent:
             raise
@@ -359,10 +360,10 @@ def _ending_children() -> Iterator[None]:
         if not isinstance(error, SystemExit) or isinstance(error.code, str):
             logger.exception("a child of the task has failed")
         clear_frames(error.__traceback__)  # which closes the task's files
-    if os.getpid() != parent:
-        with suppress(Exception):
-            sys.stdout.flush()
-        os._exit(status & 255)
+    for close in (logs.close, close_nodes, lambda: sys.stdout.flush()):  # noqa: PLW0108 - stdout may be None
+        with suppress(BaseException):
+            close()  # a node first sends its queued writes
+    os._exit(status & 255)
 
 
 def _needs_other_code(stored: DBTaskResult[Any, Any], error: BaseException) -> bool:

@@ -13,6 +13,8 @@ import time
 import django
 from django.db import OperationalError, transaction
 
+from django_raftsqlite import batches
+
 if django.VERSION >= (6, 0):
     from django.tasks import task
 else:
@@ -94,6 +96,14 @@ def abandon_pool() -> None:
     """Leave a pool's block while a child is busy, which terminates the child and waits for the exit."""
     with multiprocessing.get_context("fork").Pool(1) as pool:
         pool.apply_async(time.sleep, [3600])
+
+
+@task()
+def queue_a_write_in_a_child() -> None:
+    if not (child := os.fork()):
+        batches.send([("INSERT INTO forked VALUES (1)", [])])
+        sys.exit()
+    os.waitpid(child, 0)
 
 
 @task()

@@ -198,6 +198,14 @@ def test_a_pool_can_be_terminated_and_a_second_signal_fails_the_task(cluster: Cl
 
 
 @pytest.mark.parametrize("cluster", [1], indirect=True)
+def test_the_queued_writes_of_a_tasks_forked_child_are_stored(cluster: Cluster) -> None:
+    cluster[0].call("sql", query="CREATE TABLE forked (x)")
+    shell(cluster, "queue_a_write_in_a_child.enqueue()")
+    queue_site(cluster[0]).manage(*WORKER, "--batch")
+    assert [*map(tuple, cluster[0].call("sql", query="SELECT x FROM forked"))] == [(1,)]
+
+
+@pytest.mark.parametrize("cluster", [1], indirect=True)
 def test_a_second_signal_fails_the_task_whichever_thread_receives_it(cluster: Cluster) -> None:
     shell(cluster, "sleep_while_another_thread_gets_signals.enqueue()")
     start(cluster[0], *WORKER).wait()

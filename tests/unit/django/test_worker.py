@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from contextlib import nullcontext
+from dataclasses import dataclass
 from functools import wraps
 from types import SimpleNamespace
 from unittest.mock import MagicMock, patch
@@ -148,3 +149,16 @@ def test_a_forked_child_of_a_task_ends_where_the_task_does(end, status, tmp_path
             os._exit(99)
     assert worker._finish.call_args.args[1] == {"status": "SUCCESSFUL", "return_value": status}
     assert (tmp_path / "file").read_text() == "unflushed"
+
+
+def test_a_task_fails_with_its_own_error_even_if_that_is_frozen():
+    @dataclass(frozen=True)
+    class Declined(Exception):
+        reason: str
+
+    stored = MagicMock(task=MagicMock(call=MagicMock(side_effect=Declined("no money")), takes_context=False))
+    worker = object.__new__(Worker)
+    worker._finish = MagicMock()
+    with patch.dict(sys.modules, {"django_tasks_db.compat": MagicMock()}):
+        worker._execute(stored, held=None)
+    assert worker._finish.call_args.args[1]["exception_class_path"].endswith("Declined")
