@@ -10,6 +10,7 @@ from typing import Any
 
 from django.db import OperationalError, transaction
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
+from django.db.backends.ddl_references import Statement
 from django.db.backends.sqlite3.schema import DatabaseSchemaEditor as SQLiteSchemaEditor
 from django.db.backends.utils import strip_quotes
 from django.db.models import OrderBy
@@ -171,20 +172,22 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
                 super().remove_field(model, field)
 
     def _alter_field(self, model, old_field, new_field, *args, **kwargs):
-        same = copy(new_field)
-        same.column = same.db_column = old_field.column
-        same.db_index = old_field.db_index and new_field.db_index
-        is_renamed = old_field.column != new_field.column and not (old_field.remote_field or new_field.remote_field)
-        # Django only renames such a column, and overlooks its check and index.
-        is_renamed = is_renamed and self.column_sql(model, old_field) == self.column_sql(model, new_field)
-        if is_renamed and len({(each.db_index, each.db_check(self.connection)) for each in (old_field, same)}) > 1:
-            self.alter_field(model, old_field, same)
-            old_field = same
         with self._room_for(model, new_field, old_field):
             if not InPlace(self).alter_field(model, old_field, new_field):
                 super()._alter_field(model, old_field, new_field, *args, **kwargs)  # type: ignore[misc]
-        for statement in self._field_indexes_sql(model, new_field) if is_renamed and not old_field.db_index else ():  # type: ignore[attr-defined]
-            self.execute(statement, None)
+        is_renamed = old_field.column != new_field.column
+        if is_renamed and self.column_sql(model, old_field) == self.column_sql(model, new_field):
+            self._finish_renaming(getattr(new_field, "model", model), copy(old_field), new_field)
+
+    def _finish_renaming(self, model: Any, old: Any, new: Any) -> None:
+        """Update what Django overlooks in renaming a column: pending indexes, and a changed check or ``db_index``."""
+        for statement in (each for each in self.deferred_sql if isinstance(each, Statement)):
+            statement.rename_column_references(model._meta.db_table, old.column, new.column)
+        old.column = old.db_column = new.column
+        differs = (old.db_index, old.db_check(self.connection)) != (new.db_index, new.db_check(self.connection))
+        is_declared = any(each is new for each in model._meta.local_fields)  # only a migration has such a model
+        if self.keeps_undeclared and differs and is_declared and not (old.remote_field or new.remote_field):
+            self.alter_field(model, old, new)
 
     def _room_for(self, model: Any, field: Any, *former: Any) -> AbstractContextManager[None]:
         """Return the context in which a field takes its column, though an undeclared column may have that name."""

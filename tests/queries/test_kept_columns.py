@@ -240,3 +240,30 @@ def test_a_column_gets_its_index_with_its_new_name(state: ProjectState) -> None:
     state = applied(state, reuse, ops.RemoveField("Row", "again"))
     applied(state, ops.AlterField("Row", "data", models.TextField(null=True)))
     assert not sql(indexed.format("data"))
+
+
+def test_a_column_gets_its_index_though_a_renamed_column_has_kept_that_name(state: ProjectState) -> None:
+    replacing = ops.AlterField("Row", "note", text(9, null=True, db_index=True, db_column="code"))
+    applied(state, ops.RenameField("Row", "code", "old_code"), replacing)
+    indexed = "SELECT i.name FROM pragma_index_list('queries_row') AS l, pragma_index_info(l.name) AS i"
+    assert {("code",), ("old_code",)} <= set(sql(indexed))
+
+
+def test_a_renamed_column_gets_an_index_that_an_earlier_release_has_left(state: ProjectState) -> None:
+    state = applied(state, in_state(ops.AlterField("Row", "code", text(9, db_column="word"))))
+    sql("ALTER TABLE queries_row RENAME code TO word")
+    applied(state, ops.AlterField("Row", "code", text(9, db_index=True)))
+    assert sql("SELECT code FROM queries_row ORDER BY 1") == [("a",), ("b",)]
+
+
+def test_a_column_that_gets_a_name_and_a_check_keeps_its_references_and_triggers(state: ProjectState) -> None:
+    key = models.ForeignKey("Log", models.CASCADE, to_field="key", null=True, related_name="+")
+    state = applied(state, ops.AddField("Log", "key", models.TextField(unique=True, default="1")))
+    state = applied(state, ops.AddField("Row", "by_key", key))
+    sql("CREATE TRIGGER noting AFTER INSERT ON queries_log BEGIN UPDATE queries_row SET note = new.key; END")
+    applied(state, ops.AlterField("Log", "key", models.JSONField(unique=True, default=int, db_column="other")))
+    sql("INSERT INTO queries_log (other) VALUES ('2')")
+    assert sql("UPDATE queries_row SET by_key_id = '2' RETURNING note") == [("2",), ("2",)]
+    with pytest.raises(IntegrityError):
+        sql("UPDATE queries_row SET by_key_id = '3'")
+    sql("DROP TRIGGER noting")

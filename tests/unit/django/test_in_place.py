@@ -270,3 +270,32 @@ def test_the_manuals_way_to_remove_a_column_keeps_it_through_a_rebuild(state) ->
     assert sql("SELECT owner_id FROM place_row ORDER BY id") == [(1,), (2,), (None,)]
     migrate(state, migrations.RemoveField("row", "owner"))
     assert sql("SELECT * FROM place_row") == [(1, "a"), (2, None), (3, "new code")]
+
+
+@pytest.mark.parametrize(
+    "new", [models.TextField(null=True, db_column="b"), models.JSONField(null=True, db_index=True, db_column="b")]
+)
+def test_a_new_column_name_beside_a_new_index_or_check_keeps_triggers_and_views(state, new) -> None:
+    state = migrate(state, migrations.AddField("row", "a", models.TextField(null=True, db_index=True)))
+    sql("CREATE TRIGGER naming AFTER UPDATE OF owner_id ON place_row BEGIN UPDATE place_row SET name = 'x'; END")
+    sql("CREATE VIEW place_names AS SELECT name, a FROM place_row")
+    try:
+        migrate(state, migrations.AlterField("row", "a", new))
+        sql("UPDATE place_row SET owner_id = 1")
+        assert sql("SELECT * FROM place_names") == [("x", None), ("x", None)]
+    finally:
+        sql("DROP VIEW place_names")
+
+
+def test_the_indexes_of_a_new_table_follow_a_column_that_the_same_migration_renames(state) -> None:
+    fields = [("id", models.AutoField(primary_key=True)), ("a", models.IntegerField(db_index=True))]
+    options = {"unique_together": {("a", "b")}}
+    migrate(
+        state,
+        migrations.DeleteModel("Other"),
+        migrations.CreateModel("Other", [*fields, ("b", models.IntegerField())], options),
+        migrations.RenameField("Other", "a", "c"),
+    )
+    keys = "SELECT i.name FROM pragma_index_list('place_other') AS l, pragma_index_info(l.name) AS i ORDER BY 1"
+    assert sql(keys) == [("b",), ("c",), ("c",)]
+    sql("INSERT INTO place_other (c, b) VALUES (1, 1), (2, 1)")
