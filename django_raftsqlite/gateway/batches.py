@@ -366,6 +366,7 @@ class Sender:
             with closing(Connection(self._ordered, timeout=self._timeout, patient=False)) as connection:
                 connection.fences = batch.fences
                 connection._counting.continue_from(batch.counts or Counts(0, 0, 0))
+                connection._readers.check_schema()
                 is_one = batch.groups[0] == len(batch.statements) > 1 or batch.needs_rollback(connection.schema())
                 answers = (_run_all if is_one else _run_each)(connection, batch)
         except Exception as error:

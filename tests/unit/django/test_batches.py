@@ -17,6 +17,7 @@ from django_raftsqlite import exceptions as driver
 from django_raftsqlite.consistency import UserSession
 from django_raftsqlite.gateway import gateway
 from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.sqlite.sql.direct_writes import KnownSchema
 from django_raftsqlite.status import node_figures, node_of
 from tests.support.django_tests import run_as_test
 
@@ -210,6 +211,23 @@ def test_a_rule_with_fail_leaves_other_queued_writes_together(monkeypatch: pytes
             batches.execute([(INSERT, ["a", 1])])
             batches.execute([("INSERT INTO guarded(x) VALUES (%s)", [2])])
             assert cursor.execute("SELECT x FROM guarded").fetchall() == [(2,)]
+        finally:
+            cursor.execute("DROP TABLE guarded")
+
+
+def test_an_atomic_batch_keeps_no_row_after_a_trigger_that_another_process_has_created(monkeypatch) -> None:
+    with connection.cursor() as cursor:
+        cursor.execute("CREATE TABLE guarded(x)")
+        try:
+            batches.execute([(INSERT, ["a", 1])])
+            with monkeypatch.context() as patched:  # only the process that changes the schema hears of it
+                patched.setattr(KnownSchema, "forget", lambda _: None)
+                cursor.execute(
+                    "CREATE TRIGGER g BEFORE INSERT ON guarded WHEN new.x = 2 BEGIN SELECT raise(FAIL, 'no'); END"
+                )
+            with pytest.raises(IntegrityError):
+                batches.execute(["INSERT INTO guarded SELECT 1 UNION ALL SELECT 2"])
+            assert cursor.execute("SELECT x FROM guarded").fetchall() == []
         finally:
             cursor.execute("DROP TABLE guarded")
 
