@@ -152,6 +152,10 @@ def test_a_serial_column_is_a_finding_but_a_column_of_that_name_is_not(judge, sq
         assert judge(f"ALTER TABLE sale {other.format(kind)}") == []
 
 
+def test_a_constraint_with_the_name_serial_is_no_finding(judge):
+    assert judge("CREATE TABLE post (a int, CONSTRAINT serial CHECK (a > 0))") == []
+
+
 def test_every_rule_applies_to_some_statement(judge):
     others = [
         "SELECT tags[1] FROM post",
