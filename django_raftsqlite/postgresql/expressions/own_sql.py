@@ -31,7 +31,9 @@ def translation(node: Any, compiler: Any) -> Sql | None:
         if (formula := types.formula_of(node)) is not None:
             return ordinary(formula, compiler)
         text, operands = masked(formulas.template_of(node) or str(node.function) + "("), node.source_expressions
-        _refuse_operators_on_containers(text, operands)
+        for place, symbol in re.findall(r"\b_(\d+)\s*(-(?!>)|\|\|(?=\s*_\d))", text):
+            if any(is_container(field_of(each)) for each in operands[int(place) :][:1]):
+                raise refusal(f"the operator {symbol} on JSON or arrays", "Give the expression a method as_sqlite().")
     elif isinstance(node, RawSQL | models.Subquery):
         text, operands = masked(node.sql if isinstance(node, RawSQL) else node.template), []
     else:
@@ -88,12 +90,6 @@ def _comparison_with_digits(node: Any, compiler: Any) -> Sql | None:
         template = "({1} OR {2} AND typeof({0}) <> 'text')"  # an index serves this
     of_texts = by_django(node, compiler) if is_raw else compiler.compile(as_text)  # raw SQL keeps SQLite's order
     return fill(template, ordinary(node.lhs, compiler), of_texts, by_django(as_number, compiler))
-
-
-def _refuse_operators_on_containers(text: str, operands: list[Any]) -> None:
-    for place, symbol in re.findall(r"\b_(\d+)\s*(-(?!>)|\|\|(?=\s*_\d))", text):
-        if any(is_container(field_of(each)) for each in operands[int(place) :][:1]):
-            raise refusal(f"the operator {symbol} on JSON or arrays", "Give the expression a method as_sqlite().")
 
 
 @lru_cache(maxsize=1024)

@@ -35,7 +35,9 @@ def check_item(kind: ItemKind, payload: object, name: object, solo: object) -> N
         raise ValueError("a request's id must be bytes, and its solo flag a boolean")
     try:
         request = _request(kind, payload, solo)
-        _check_request(request)
+        if type(request.origin) is not bytes or len(request.origin) != 16:
+            raise ValueError("an origin must have 16 bytes")
+        _check_numbers((request.sequence,))
     except (MalformedEntry, TypeError) as error:
         raise ValueError(str(error)) from error
     if request.to_bytes() != name:
@@ -77,12 +79,6 @@ def _request(kind: ItemKind, payload: bytes, solo: bool) -> RequestId:
 def _check_numbers(numbers: Iterable[object]) -> None:
     if any(type(number) is not int or not 0 <= number < _LARGEST for number in numbers):
         raise ValueError("a number is out of range")
-
-
-def _check_request(request: RequestId) -> None:
-    if type(request.origin) is not bytes or len(request.origin) != 16:
-        raise ValueError("an origin must have 16 bytes")
-    _check_numbers((request.sequence,))
 
 
 def _check_transaction(transaction: LoggedTransaction) -> None:
