@@ -11,6 +11,7 @@ from django.db.models import ExpressionWrapper, F, Func, Q, Value
 from django.db.models.expressions import CombinedExpression, RawSQL
 from django.db.models.functions import NullIf, TruncDay
 from django.db.models.lookups import GreaterThan
+from django.utils.timezone import override
 
 from .databases import Databases
 from .declared import model_of
@@ -55,6 +56,26 @@ def test_a_time_of_day_shifts_a_date_as_a_duration_does(databases: Databases, mo
         read = list(found.values_list("x")), found.filter(x__gte=datetime(2024, 3, 31, 9, tzinfo=UTC)).count()
         found.update(start=moment)
         return read, list(found.values_list("start"))
+
+    assert databases.same(answers, Meeting).error is None
+
+
+@pytest.mark.parametrize("declared", [models.DateField, models.DateTimeField])
+@pytest.mark.parametrize(
+    "moment", [F("day"), F("start"), F("day") + timedelta(0), F("day") + F("length"), TruncDay("start")]
+)
+@pytest.mark.parametrize("zone", ["UTC", "Asia/Tokyo"])
+def test_a_year_has_its_first_and_last_day_whatever_type_is_declared(
+    databases: Databases, moment: Any, declared: Any, zone: str
+) -> None:
+    days = [date(2022, 12, 31), date(2023, 1, 1), date(2023, 1, 2), date(2023, 12, 31), date(2024, 1, 1)]
+    hows = [f"x__{year}__{how}" for year in ("year", "iso_year") for how in ("exact", "gt", "gte", "lt", "lte")]
+
+    def answers() -> Any:
+        Meeting.objects.bulk_create(Meeting(day=each, start=datetime.combine(each, time(), UTC)) for each in days)
+        found = Meeting.objects.alias(x=ExpressionWrapper(moment, declared()))
+        with override(zone):
+            return {how: list(found.filter(**{how: 2023}).values_list("day")) for how in hows}
 
     assert databases.same(answers, Meeting).error is None
 

@@ -44,6 +44,9 @@ def _comparison(node: Any, compiler: Any) -> Sql | None:
     direct, ordered = node.rhs_is_direct_value(), isinstance(node, INEQUALITIES)
     if direct and type(node.lhs) is Col and not ordered:
         return None  # by far the most frequent case
+    if direct and isinstance(node, lookups.YearLookup):  # Django compares with bounds of the declared type
+        moment = _operand(node.lhs.lhs, types.type_of_field(node.lhs.lhs.output_field))
+        return by_django(replaced(node, lhs=replaced(node.lhs, source_expressions=[moment])), compiler)
     if not isinstance(node.lhs, models.expressions.BaseExpression) or isinstance(node.lhs, ColPairs):
         return None
     lhs, field = type_of(node.lhs), calls.djangos_field(node.lhs)
@@ -60,9 +63,7 @@ def _comparison(node: Any, compiler: Any) -> Sql | None:
     copy, many = node.copy(), isinstance(node, lookups.In | lookups.Range)
     if many and not direct and not isinstance(node.rhs, ExpressionList):
         return _in_subquery(copy, compiler, lhs)
-    values = [node.rhs]
-    if many:
-        values = node.rhs if direct else node.rhs.get_source_expressions()
+    values = (node.rhs if direct else node.rhs.get_source_expressions()) if many else [node.rhs]
     values = [each for each in values if each is not None or not isinstance(node, lookups.In)]
     values = [each if hasattr(each, "as_sql") else models.Value(each, field) for each in values]
     if not direct:
