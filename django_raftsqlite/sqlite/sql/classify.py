@@ -231,7 +231,7 @@ def _pragma(connection: apsw.Connection, sql: str, verb: str) -> Classified:
         return Classified(Kind.LOCAL, verb, pragma=(name, value), private=True)
     if ruling is Rule.IF_SO_ALREADY:
         present = connection.execute(f"PRAGMA {name}").fetchone()
-        if present is not None and _same_setting(str(present[0]), value or ""):
+        if present is not None and str(present[0]).lower().replace("-", "") == (value or "").lower().replace("-", ""):
             # Running the assignment would request the change, so run the query form, which has the same answer.
             return Classified(Kind.LOCAL, verb, pragma=(name, None))
     if ruling not in _PRAGMA_KINDS:
@@ -263,10 +263,6 @@ def _pragma_parts(words: list[Token]) -> tuple[str | None, str | None, str | Non
         rest = rest[1:-1] if rest[0].text == "(" and rest[-1].text == ")" else rest[1:]
         return schema, name, "".join(word.name for word in rest)
     return schema, name, None
-
-
-def _same_setting(present: str, requested: str) -> bool:
-    return present.lower().replace("-", "") == requested.lower().replace("-", "")
 
 
 def _write(connection: apsw.Connection, sql: str, verb: str) -> Classified:
