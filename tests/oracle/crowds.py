@@ -108,7 +108,8 @@ def _repeat(ours: Trace, postgresql: Postgresql, seed: int, order: Order) -> tup
     try:
         for agreed, (place, name, ends) in enumerate(order):
             if not ends:
-                postgresql.look(name)
+                if reports[name].verb:  # another order may put this after the client's last statement
+                    postgresql.look(name)
                 continue
             step = ours.steps[place]
             obstacles = step.obstacles if name == step.client else ()

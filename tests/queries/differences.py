@@ -144,10 +144,17 @@ def _is_crash(error: Exception | None) -> bool:
     return not isinstance(error, DataError | IntegrityError | NotSupportedError | ObjectDoesNotExist | None)
 
 
+def _has_two_mistakes(difference: Difference) -> bool:
+    """Return whether a constant search query is refused here, before Django finds the case's other mistake."""
+    is_malformed = "syntax error in tsquery" in str(difference.seen.error)
+    return is_malformed and isinstance(difference.expected.error, FieldError)
+
+
 def listed_kind(difference: Difference) -> str | None:
     """Return the name of the listed difference that explains a case, if there is one."""
     error = difference.seen.error
-    if _is_crash(error) or (isinstance(error, NotSupportedError) and not _invalid_on_postgresql(difference)):
+    is_crash = _is_crash(error) and not _has_two_mistakes(difference)
+    if is_crash or (isinstance(error, NotSupportedError) and not _invalid_on_postgresql(difference)):
         return None
     return next((name for name, rule in RULES.items() if rule(difference)), None)
 
@@ -344,8 +351,8 @@ def _order_of_evaluation(difference: Difference) -> bool:
     from raising in a branch that Case does not take. PostgreSQL itself computes constants in advance.
     """
     errors = [answer.error for answer in (difference.expected, difference.seen) if answer.error]
-    if isinstance(difference.expected.error, FieldError) and "syntax error in tsquery" in str(difference.seen.error):
-        return True  # a constant query is parsed here before Django finds the case's other error
+    if _has_two_mistakes(difference):
+        return True
     if not any(map(_is_bad_value, errors)):
         return False
     if isinstance(difference.expected.error, ValidationError):  # Django may reject a later row than we do

@@ -86,6 +86,11 @@ def test_a_listed_difference_passes_where_django_knows_the_answer(runner: Runner
     assert kind in runner.run_seed(seed).kind
 
 
+def test_either_mistake_of_a_query_with_two_may_be_named(runner: Runner) -> None:
+    both = "SearchQuery('(', search_type='raw') | SearchQuery(F('title'))"
+    assert _kind(runner, f"Article.objects.values_list({both})") in RULES
+
+
 def test_a_listed_refusal_passes(runner: Runner) -> None:
     assert _kind(runner, "Item.objects.values_list(Extract('start', 'century'))") == REFUSED
 
