@@ -18,7 +18,8 @@ from django.conf import settings
 from django.core.exceptions import ObjectDoesNotExist
 from django.db import Error, IntegrityError, connection, connections, transaction
 
-from django_raftsqlite import LeaseTimeout, TransactionConflict
+from django_raftsqlite import LeaseTimeout, TransactionConflict, exceptions
+from django_raftsqlite.dbapi.executor import Executor
 from django_raftsqlite.dbapi.locking.owner import RowLocks
 from django_raftsqlite.dbapi.locking.statements import LockingStatement
 from django_raftsqlite.sqlite import lock_modes
@@ -49,6 +50,7 @@ class Report:
     in_transaction: bool
     sql: str = field(compare=False)
     times: tuple[float, ...] = field(compare=False)  # when the last statement began, and when each run had its locks
+    retried: float | None = field(default=None, compare=False)  # when a deadlock last made it start over
 
 
 _latest = threading.local()
@@ -59,6 +61,18 @@ def _timed(method: Callable[..., Any]) -> Callable[..., Any]:
         result = method(*arguments, **options)
         _latest.times = (*getattr(_latest, "times", ()), time.monotonic())
         return result
+
+    return call
+
+
+def _noting_retries(method: Callable[..., Any]) -> Callable[..., Any]:
+    def call(*arguments: Any, **options: Any) -> Any:
+        try:
+            return method(*arguments, **options)
+        except exceptions.TransactionConflict as error:
+            if "deadlock detected" in str(error):
+                _latest.retried = time.monotonic()
+            raise
 
     return call
 
@@ -81,6 +95,7 @@ def serve(database: dict[str, Any], pipes: dict[str, Connection], compatibility:
     )
     django.setup()
     LockingStatement.lock, RowLocks.access = _timed(LockingStatement.lock), _timed(RowLocks.access)
+    Executor._try = _noting_retries(Executor._try)  # one attempt at a write outside a transaction
     logging.getLogger("django_raftsqlite.statements").disabled = True  # the schedules keep writers waiting on purpose
     threads = [threading.Thread(target=Client(pipe).serve, name=name) for name, pipe in pipes.items()]
     for thread in threads:
@@ -285,16 +300,15 @@ class Client:
                 self._found.look()
             self._has_looked = True
             self._pipe.send(None)
-        _latest.times = (time.monotonic(),)
+        _latest.times, _latest.retried = (time.monotonic(),), None
         if message == DEADLOCK:
             raise TransactionConflict("deadlock detected")
 
     def _report(self, sql: str) -> Report:
         self._take_messages()
         answers, self._answers = self._answers, []
-        return Report(
-            answers, sql.partition(" ")[0], not connection.get_autocommit(), sql, getattr(_latest, "times", ())
-        )
+        times, retried = getattr(_latest, "times", ()), getattr(_latest, "retried", None)
+        return Report(answers, sql.partition(" ")[0], not connection.get_autocommit(), sql, times, retried)
 
 
 def _kind(error: Error) -> str:

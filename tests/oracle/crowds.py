@@ -62,12 +62,16 @@ def _order_by_the_clock(ours: Trace) -> Order:
     began: list[float] = []
     timed: list[tuple[int, float, Event]] = []
     for place, step in enumerate(ours.steps):
-        began.append(next(report.times[0] for end, name, report in ends if name == step.client and end >= place))
-        if list(step.reports) != [step.client]:
+        report = next(report for end, name, report in ends if name == step.client and end >= place)
+        began.append(report.times[0])
+        if list(step.reports) != [step.client] and not report.retried:
             timed.append((place, -2, Event(place, step.client, ends=False)))
     for place, name, report in ends:
         timed.append((place, -1 if name in ours.steps[place].victims else report.times[-1], Event(place, name, True)))
-        for time in report.times[1:-1] if fills_a_limit(ours.steps[place].running[name]) else ():
+        looks = report.times[1:-1] if fills_a_limit(ours.steps[place].running[name]) else ()
+        if report.retried:  # as the manual says, a write outside a transaction starts over after a deadlock
+            looks = (report.retried, *(time for time in looks if time > report.retried))
+        for time in looks:
             timed.append((during := bisect(began, time) - 1, time, Event(during, name, ends=False)))
     return [event for *_, event in sorted(timed)]
 
