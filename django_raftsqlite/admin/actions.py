@@ -89,10 +89,6 @@ def _is_other_voter(status: NodeStatus, member: MemberStatus) -> bool:
     return bool(votes(member) and member["address"] != status["leader"] and member["reachable"])
 
 
-def _is_other_member(status: NodeStatus, _member: MemberStatus) -> bool:
-    return len(status["members"]) > 1
-
-
 def _no_storage(_alias: str) -> str | None:
     if BACKUP_STORAGE in settings.STORAGES:
         return None
@@ -165,7 +161,7 @@ ACTIONS: tuple[Action, ...] = (
         "towards the majority. Its machine also leaves the clusters that follow this one. You can add it again.",
         _change("remove"),
         about="member",
-        offered=_is_other_member,
+        offered=lambda status, _member: len(status["members"]) > 1,
         grave=True,
     ),
     Action(

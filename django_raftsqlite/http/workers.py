@@ -20,6 +20,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cache
 from multiprocessing.connection import Connection, Pipe
 from pathlib import Path
 from typing import Any, Concatenate, NamedTuple, ParamSpec, TypeVar
@@ -48,6 +49,8 @@ T = TypeVar("T")
 
 IDLE_SECONDS = 60.0
 """Seconds after which a worker without a task ends."""
+MOST_LEFT = MOST_MEMORY // 8
+"""Bytes that tasks may leave allocated before their worker ends, since a task's limit comes on top of them."""
 
 _START = f"import sys; sys.path[:] = sys.argv[2:]; from {__name__} import serve; serve(int(sys.argv[1]))"
 
@@ -206,13 +209,25 @@ os.register_at_fork(after_in_child=_leave_to_parent)
 
 
 def serve(descriptor: int) -> None:
-    """Run one task after the other, until none comes or the server has ended."""
+    """Run one task after the other, until none comes, the server has ended, or tasks have left too much memory."""
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, [])
     _limit(resource.RLIMIT_FSIZE, MOST_TEMPORARY)
     with Connection(descriptor) as pipe, suppress(EOFError, ConnectionError):
         while pipe.poll(IDLE_SECONDS):
             _run(pipe)
+            if _size() > _first_size() + MOST_LEFT:
+                break
+
+
+def _size() -> int:
+    """Return the bytes of the process's data, or 0: only Linux tells them in this way, and enforces their limit."""
+    with suppress(OSError):
+        return int(Path("/proc/self/statm").read_text(encoding="ascii").split()[5]) * resource.getpagesize()
+    return 0
+
+
+_first_size = cache(_size)
 
 
 def _run(pipe: Connection) -> None:
@@ -222,12 +237,12 @@ def _run(pipe: Connection) -> None:
     signal.setitimer(signal.ITIMER_REAL, MAX_WAIT_SECONDS)
     try:
         task, file, args, kwargs = pickle.loads(pickled)  # noqa: S301 - from the process that started this one
-        with suppress(OSError):  # only Linux tells a process its size in this way, and enforces the limit
-            used = int(Path("/proc/self/statm").read_text(encoding="ascii").split()[5]) * resource.getpagesize()
+        if used := _size():
             _limit(resource.RLIMIT_DATA, used + MOST_MEMORY)
         for item in task(file, *args, **kwargs):
             if isinstance(item, Allowed):
                 signal.setitimer(signal.ITIMER_REAL, 0)
+                _first_size()  # the project's functions are loaded by now, and no client's SQL has run
             pipe.send(item)
             if isinstance(item, Allowed):
                 signal.setitimer(signal.ITIMER_REAL, max(item.seconds, 1e-6))

@@ -554,7 +554,7 @@ class RaftDriver:
         return Replica(
             self.config,
             log,
-            send=self._transport.send if self._transport is not None else _nowhere,
+            send=self._transport.send if self._transport is not None else lambda _peer, _message: False,
             on_commit=self._delivery.entry,
             applied=applied,
             applied_term=self._applied_term,
@@ -888,7 +888,3 @@ class RaftDriver:
         self._deliver()
         self._announce()
         self._expect()
-
-
-def _nowhere(_peer: str, _message: dict[str, Any]) -> bool:
-    return False

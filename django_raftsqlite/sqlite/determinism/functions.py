@@ -300,7 +300,7 @@ def register(
     scalar("total_changes", counters.total_changes, 0)
     scalar("raftsqlite_time", _log_time(connection), 0)
     if registry.registered("RAND", 0):
-        scalar("RAND", _rand, 0)
+        scalar("RAND", lambda: clock.generator().random(), 0)
     for name, version in (("UUIDV4", 4), ("UUIDV7", 7)):
         original = registry.registered(name, 0)
         if original is not None:
@@ -356,10 +356,6 @@ def _randomblob(size: Any) -> bytes:
     if wanted > _MAX_LENGTH:
         raise apsw.TooBigError("string or blob too big")
     return clock.generator().randbytes(max(1, wanted))
-
-
-def _rand() -> float:
-    return clock.generator().random()
 
 
 def _uuid_function(version: int, *, dashes: bool) -> Callable[[], str]:

@@ -7,6 +7,7 @@ import os
 import signal
 import sys
 
+import psutil
 import pytest
 from django.conf import settings
 from django.utils.module_loading import import_string
@@ -75,6 +76,22 @@ def test_one_long_call_of_a_function_is_ended_and_earlier_results_are_kept(clien
 def test_a_function_of_djangos_cannot_pass_the_limit_of_memory(client: Client) -> None:
     large, next_one = client.post("/db/query", "SELECT length(lpad('x', 900000000, 'a'))", "SELECT 1").results
     assert "256 MiB of memory" in large["error"] and next_one["values"] == [[1]]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux enforces the limit")
+def test_memory_that_requests_leave_in_a_worker_does_not_raise_the_limit_of_the_next(client: Client) -> None:
+    def next_worker() -> psutil.Process:
+        client.rows("SELECT 1")
+        return psutil.Process(workers._idle[-1].process.pid)
+
+    workers._close_idle()
+    first = next_worker()
+    before = first.memory_info().data
+    client.rows(NUMBERS.format(20_000))
+    assert next_worker() == first, "an ordinary request costs no new process"
+    wide = f"SELECT x AS {'n' * 5000} FROM ({NUMBERS.format(10**6)})"
+    assert "larger than" in client.post("/db/query?associative&pretty", wide).results[0]["error"]
+    assert next_worker().memory_info().data < before + 33 * limits.MIB
 
 
 def test_a_worker_that_has_ended_is_replaced(client: Client) -> None:
