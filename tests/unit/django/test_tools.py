@@ -79,15 +79,15 @@ def test_dbshell_creates_no_database(wrapper):
 def test_an_open_connection_reads_its_settings_again_only_if_they_change(wrapper, monkeypatch):
     """Sentry asks for the parameters at each query."""
     calls, configure = [], base.configure
-    monkeypatch.setattr(base, "configure", lambda *given: calls.append(1) or configure(*given))
+    monkeypatch.setattr(base, "configure", lambda *given: calls.append(given[0]) or configure(*given))
     wrapper.ensure_connection()
     wrapper.get_connection_params()
-    assert len(calls) == 1
+    assert calls.count(wrapper.alias) == 1  # the services' threads read the settings of other aliases
     wrapper.settings_dict["OPTIONS"]["timeout"] = 7
     assert wrapper.get_connection_params()["configuration"].node.timeout == 7
     wrapper.close()
     wrapper.get_connection_params()
-    assert len(calls) == 3
+    assert calls.count(wrapper.alias) == 3
 
 
 SETTINGS = """
