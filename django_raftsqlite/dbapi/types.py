@@ -247,14 +247,10 @@ def _iso_converter(parse: Callable[[str], Any]) -> Converter:
     return text_converter(parse_or_none)
 
 
-def _parse_bool(value: SQLiteValue) -> bool:
-    return value in {1, "1", b"1"}
-
-
 register_adapter(decimal.Decimal, str)
 register_adapter(datetime.date, datetime.date.isoformat)
 register_adapter(datetime.datetime, lambda value: value.isoformat(" "))
-register_converter("bool", _parse_bool)
+register_converter("bool", lambda value: value in {1, "1", b"1"})
 register_converter("date", _iso_converter(datetime.date.fromisoformat))
 register_converter("time", _iso_converter(datetime.time.fromisoformat))
 register_converter("datetime", _iso_converter(datetime.datetime.fromisoformat))

@@ -181,7 +181,7 @@ class Comparison:
                 self._differ(what, self._set_null(column, wanted.having("NOT")))
         aspects = {
             "has another type than": (_affinity, "COLUMN"),
-            "has another collation than": (_collation, "COLLATE"),
+            "has another collation than": (lambda each: words_of(each.collation or "binary"), "COLLATE"),
             "differs in being generated from": (_is_generated, "GENERATED AS"),
         }
         if _default(wanted) not in {None, "null"}:  # a column may have kept the default with which it was added
@@ -320,10 +320,6 @@ def _affinity(column: ColumnClauses) -> object:
     kinds = {"numeric": "int", "text": "char clob text", "blob": "blob", "real": "real floa doub"}
     declared = column.type or "blob"
     return next((kind for kind, parts in kinds.items() if any(each in declared for each in parts.split())), "numeric")
-
-
-def _collation(column: ColumnClauses) -> object:
-    return words_of(column.collation or "binary")
 
 
 def _is_generated(column: ColumnClauses) -> object:
