@@ -9,6 +9,7 @@ A *task* is a generator function. It is called in a worker with the node's file,
 from __future__ import annotations
 
 import atexit
+import gc
 import os
 import pickle
 import resource
@@ -20,7 +21,6 @@ import weakref
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import cache
 from multiprocessing.connection import Connection, Pipe
 from pathlib import Path
 from typing import Any, Concatenate, NamedTuple, ParamSpec, TypeVar
@@ -31,6 +31,7 @@ from django.core.exceptions import AppRegistryNotReady
 from django.utils.module_loading import import_string
 
 from ..common.interruptions import Semaphore, try_acquire
+from ..common.memory import trim_heap
 from ..common.processes import interpreter
 from ..gateway import DatabaseFile, Gateway
 from .limits import (
@@ -50,8 +51,9 @@ T = TypeVar("T")
 IDLE_SECONDS = 60.0
 """Seconds after which a worker without a task ends."""
 MOST_LEFT = MOST_MEMORY // 8
-"""Bytes that tasks may leave allocated before their worker ends, since a task's limit comes on top of them."""
+"""Bytes of garbage and free heap that tasks may leave before their worker ends. A task's limit comes on top."""
 
+_RESIDENT, _DATA = 1, 5  # fields of statm: see proc(5)
 _START = f"import sys; sys.path[:] = sys.argv[2:]; from {__name__} import serve; serve(int(sys.argv[1]))"
 
 
@@ -214,20 +216,22 @@ def serve(descriptor: int) -> None:
     signal.pthread_sigmask(signal.SIG_SETMASK, [])
     _limit(resource.RLIMIT_FSIZE, MOST_TEMPORARY)
     with Connection(descriptor) as pipe, suppress(EOFError, ConnectionError):
+        checked = 0
         while pipe.poll(IDLE_SECONDS):
             _run(pipe)
-            if _size() > _first_size() + MOST_LEFT:
-                break
+            if _size(_DATA) > checked + MOST_LEFT:
+                checked, resident = _size(_DATA), _size(_RESIDENT)
+                gc.collect()
+                trim_heap()  # The limit still counts the pages that this frees, and the next task could fill them.
+                if resident - _size(_RESIDENT) > MOST_LEFT:
+                    break
 
 
-def _size() -> int:
-    """Return the bytes of the process's data, or 0: only Linux tells them in this way, and enforces their limit."""
+def _size(field: int) -> int:
+    """Return a size of the process in bytes, or 0: only Linux tells it in this way, and enforces the limit."""
     with suppress(OSError):
-        return int(Path("/proc/self/statm").read_text(encoding="ascii").split()[5]) * resource.getpagesize()
+        return int(Path("/proc/self/statm").read_text(encoding="ascii").split()[field]) * resource.getpagesize()
     return 0
-
-
-_first_size = cache(_size)
 
 
 def _run(pipe: Connection) -> None:
@@ -237,12 +241,11 @@ def _run(pipe: Connection) -> None:
     signal.setitimer(signal.ITIMER_REAL, MAX_WAIT_SECONDS)
     try:
         task, file, args, kwargs = pickle.loads(pickled)  # noqa: S301 - from the process that started this one
-        if used := _size():
+        if used := _size(_DATA):
             _limit(resource.RLIMIT_DATA, used + MOST_MEMORY)
         for item in task(file, *args, **kwargs):
             if isinstance(item, Allowed):
                 signal.setitimer(signal.ITIMER_REAL, 0)
-                _first_size()  # the project's functions are loaded by now, and no client's SQL has run
             pipe.send(item)
             if isinstance(item, Allowed):
                 signal.setitimer(signal.ITIMER_REAL, max(item.seconds, 1e-6))

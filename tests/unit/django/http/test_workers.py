@@ -102,7 +102,13 @@ def test_a_worker_that_has_ended_is_replaced(client: Client) -> None:
     assert client.rows("SELECT 2") == [[2]]
 
 
-FUNCTIONS = "register = lambda registry: registry.create_function('times', 1, lambda x: 3 * x)"
+FUNCTIONS = """
+import functools, os
+table = functools.cache(lambda: b"\\3" * 50_000_000)
+def register(registry):
+    registry.create_function("times", 1, lambda x: table()[x] * x)
+    registry.create_function("pid", 0, os.getpid)
+"""
 
 
 def test_a_worker_that_is_killed_at_work_is_not_taken_for_an_outage_of_the_cluster(
@@ -116,7 +122,7 @@ def test_a_worker_that_is_killed_at_work_is_not_taken_for_an_outage_of_the_clust
     assert (answer.status, answer.body[:39]) == (503, b"not run: the server's worker processes ")
 
 
-def test_a_worker_has_the_functions_that_the_settings_name(tmp_path, monkeypatch) -> None:
+def test_a_worker_has_the_functions_that_the_settings_name_and_keeps_what_they_load(tmp_path, monkeypatch) -> None:
     (tmp_path / "project_functions.py").write_text(FUNCTIONS)
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setitem(settings.DATABASES["default"]["OPTIONS"], "functions", "project_functions.register")
@@ -124,7 +130,10 @@ def test_a_worker_has_the_functions_that_the_settings_name(tmp_path, monkeypatch
     registrars = (import_string("project_functions.register"),)
     config = NodeConfig(tmp_path / "db", "localhost", ("localhost",), durable=False, registrars=registrars)
     try:
-        assert Client(Api("default", config)).rows("SELECT times(2)") == [[6]]
+        client = Client(Api("default", config))
+        first = client.rows("SELECT pid()")
+        assert client.rows("SELECT times(2)") == [[6]]
+        assert client.rows("SELECT pid()") == first
     finally:
         close_node(config.name)
 
