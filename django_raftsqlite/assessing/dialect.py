@@ -123,8 +123,8 @@ RULES: Final = (
     Rule(r"'uuid'", "A UUID is stored as 32 digits here. Write it without hyphens.", silent=True),
     Rule(r"\brandom\(\) ?[-+*/<>]", "random() gives a 64-bit integer here. Write rand().", silent=True),
     Rule(
-        r"^(?:CREATE|ALTER) .*(?:[(,] ?| ADD (?:COLUMN )?+(?:IF NOT EXISTS )?+)(?!CONSTRAINT )[^ (),]+ "
-        r"(?:BIG|SMALL)?SERIAL[248]?\b",
+        r"^(?:CREATE|ALTER) .*(?:[(,] ?| ADD (?:COLUMN )?+(?:IF NOT EXISTS )?+)(?!CONSTRAINT \w+ [A-Z ]+\()"
+        r"[^ (),]+ (?:BIG|SMALL)?SERIAL[248]?\b",
         "SERIAL gives no numbers here. Write integer PRIMARY KEY AUTOINCREMENT, in CREATE TABLE.",
         silent=True,
     ),

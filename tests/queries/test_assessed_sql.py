@@ -154,6 +154,8 @@ def test_a_serial_column_is_a_finding_but_a_column_of_that_name_is_not(judge, sq
 
 def test_a_constraint_with_the_name_serial_is_no_finding(judge):
     assert judge("CREATE TABLE post (a int, CONSTRAINT serial CHECK (a > 0))") == []
+    assert judge("CREATE TABLE post (a int, CONSTRAINT serial PRIMARY KEY (a))") == []
+    assert judge('CREATE TABLE post ("constraint" serial PRIMARY KEY, a varchar (9))') != []
 
 
 def test_every_rule_applies_to_some_statement(judge):
