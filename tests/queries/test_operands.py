@@ -62,7 +62,17 @@ def test_a_time_of_day_shifts_a_date_as_a_duration_does(databases: Databases, mo
 
 @pytest.mark.parametrize("declared", [models.DateField, models.DateTimeField])
 @pytest.mark.parametrize(
-    "moment", [F("day"), F("start"), F("day") + timedelta(0), F("day") + F("length"), TruncDay("start")]
+    "moment",
+    [
+        F("day"),
+        F("start"),
+        F("day") + timedelta(0),
+        F("day") + F("length"),
+        TruncDay("start"),
+        "day",
+        "start",
+        "date",
+    ],
 )
 @pytest.mark.parametrize("zone", ["UTC", "Asia/Tokyo"])
 def test_a_year_has_its_first_and_last_day_whatever_type_is_declared(
@@ -73,7 +83,13 @@ def test_a_year_has_its_first_and_last_day_whatever_type_is_declared(
 
     def answers() -> Any:
         Meeting.objects.bulk_create(Meeting(day=each, start=datetime.combine(each, time(), UTC)) for each in days)
-        found = Meeting.objects.alias(x=ExpressionWrapper(moment, declared()))
+        if moment == "date":
+            value = Func("start", function="date", output_field=declared())
+        else:
+            value = (
+                RawSQL(moment, [], declared()) if isinstance(moment, str) else ExpressionWrapper(moment, declared())
+            )
+        found = Meeting.objects.alias(x=value)
         with override(zone):
             return {how: list(found.filter(**{how: 2023}).values_list("day")) for how in hows}
 

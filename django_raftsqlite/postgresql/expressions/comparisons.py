@@ -44,9 +44,11 @@ def _comparison(node: Any, compiler: Any) -> Sql | None:
     direct, ordered = node.rhs_is_direct_value(), isinstance(node, INEQUALITIES)
     if direct and type(node.lhs) is Col and not ordered:
         return None  # by far the most frequent case
-    if direct and isinstance(node, lookups.YearLookup):  # Django compares with bounds of the declared type
-        moment = _operand(node.lhs.lhs, types.type_of_field(node.lhs.lhs.output_field))
-        return by_django(replaced(node, lhs=replaced(node.lhs, source_expressions=[moment])), compiler)
+    if direct and isinstance(node, lookups.YearLookup) and type(node.lhs.lhs) is not Col:
+        # The declared type may be wrong, so the bounds are spelled to fit both dates and datetimes.
+        first, last = node.year_lookup_bounds(compiler.connection, node.rhs)
+        bounds = first.removesuffix(" 00:00:00"), last if " " in last else f"{last} 00:00:00"
+        return by_django(replaced(node, year_lookup_bounds=lambda *_: bounds), compiler)
     if not isinstance(node.lhs, models.expressions.BaseExpression) or isinstance(node.lhs, ColPairs):
         return None
     lhs, field = type_of(node.lhs), calls.djangos_field(node.lhs)
