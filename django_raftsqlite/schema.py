@@ -172,11 +172,16 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
                 super().remove_field(model, field)
 
     def _alter_field(self, model, old_field, new_field, *args, **kwargs):
+        is_renamed = old_field.column != new_field.column
+        is_renamed = is_renamed and self.column_sql(model, old_field) == self.column_sql(model, new_field)
+        for pending in [each for each in self.deferred_sql if is_renamed and isinstance(each, Statement)]:
+            if pending.parts.get("condition") and pending.references_table(model._meta.db_table):
+                self.deferred_sql.remove(pending)
+                self.execute(pending, None)  # Its condition is text, in which only SQLite can rename the column.
         with self._room_for(model, new_field, old_field):
             if not InPlace(self).alter_field(model, old_field, new_field):
                 super()._alter_field(model, old_field, new_field, *args, **kwargs)  # type: ignore[misc]
-        is_renamed = old_field.column != new_field.column
-        if is_renamed and self.column_sql(model, old_field) == self.column_sql(model, new_field):
+        if is_renamed:
             self._finish_renaming(getattr(new_field, "model", model), copy(old_field), new_field)
 
     def _finish_renaming(self, model: Any, old: Any, new: Any) -> None:
@@ -186,7 +191,8 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
         old.column = old.db_column = new.column
         differs = (old.db_index, old.db_check(self.connection)) != (new.db_index, new.db_check(self.connection))
         is_declared = any(each is new for each in model._meta.local_fields)  # only a migration has such a model
-        if self.keeps_undeclared and differs and is_declared and not (old.remote_field or new.remote_field):
+        is_rebuilt = any(each.remote_field and each.db_constraint for each in (old, new))
+        if self.keeps_undeclared and differs and is_declared and not is_rebuilt:
             self.alter_field(model, old, new)
 
     def _room_for(self, model: Any, field: Any, *former: Any) -> AbstractContextManager[None]:

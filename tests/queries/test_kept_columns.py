@@ -267,3 +267,14 @@ def test_a_column_that_gets_a_name_and_a_check_keeps_its_references_and_triggers
     with pytest.raises(IntegrityError):
         sql("UPDATE queries_row SET by_key_id = '3'")
     sql("DROP TRIGGER noting")
+
+
+def test_a_number_that_becomes_a_key_without_a_constraint_gets_its_index(state: ProjectState) -> None:
+    key = models.ForeignKey("Log", models.CASCADE, null=True, db_constraint=False, related_name="+")
+    indexed = "SELECT i.name FROM pragma_index_list('queries_row') AS l, pragma_index_info(l.name) AS i"
+    state = applied(state, ops.AddField("Row", "entry", models.IntegerField(null=True)))
+    sql("UPDATE queries_row SET entry = 7")
+    state = applied(state, ops.AlterField("Row", "entry", key))
+    assert ("entry_id",) in sql(indexed) and sql("SELECT DISTINCT entry_id FROM queries_row") == [(7,)]
+    applied(state, ops.AlterField("Row", "entry", models.IntegerField(null=True)))
+    assert not {("entry",), ("entry_id",)} & set(sql(indexed))

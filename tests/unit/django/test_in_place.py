@@ -299,3 +299,19 @@ def test_the_indexes_of_a_new_table_follow_a_column_that_the_same_migration_rena
     keys = "SELECT i.name FROM pragma_index_list('place_other') AS l, pragma_index_info(l.name) AS i ORDER BY 1"
     assert sql(keys) == [("b",), ("c",), ("c",)]
     sql("INSERT INTO place_other (c, b) VALUES (1, 1), (2, 1)")
+
+
+@pytest.mark.parametrize("at_once", [True, False], ids=["CreateModel", "AddConstraint"])
+def test_the_condition_of_an_index_follows_a_column_that_the_same_migration_renames(state, at_once) -> None:
+    fields = [("id", models.AutoField(primary_key=True)), ("a", models.IntegerField()), ("b", models.IntegerField())]
+    unique = models.UniqueConstraint(fields=["b"], condition=models.Q(a=1), name="place_one_b")
+    migrate(
+        state,
+        migrations.DeleteModel("Other"),
+        migrations.CreateModel("Other", fields, {"constraints": [unique]} if at_once else {}),
+        *([] if at_once else [migrations.AddConstraint("Other", unique)]),
+        migrations.AlterField("Other", "a", models.IntegerField(db_column="x")),
+    )
+    sql("INSERT INTO place_other (x, b) VALUES (0, 1), (0, 1), (1, 1)")
+    with pytest.raises(IntegrityError):
+        sql("INSERT INTO place_other (x, b) VALUES (1, 1)")
