@@ -366,8 +366,7 @@ class Sender:
             with closing(Connection(self._ordered, timeout=self._timeout, patient=False)) as connection:
                 connection.fences = batch.fences
                 connection._counting.continue_from(batch.counts or Counts(0, 0, 0))
-                connection._readers.check_schema()
-                is_one = batch.groups[0] == len(batch.statements) > 1 or batch.needs_rollback(connection.schema())
+                is_one = batch.groups[0] == len(batch.statements) > 1
                 answers = (_run_all if is_one else _run_each)(connection, batch)
         except Exception as error:
             batch.answers.set_exception(error)
@@ -396,7 +395,9 @@ def _run_each(connection: Connection, batch: Batch) -> list[Answer]:
             continue
         try:
             connection.timeout = max(batch.deadline - monotonic(), MIN_WAIT_SECONDS)
-            if len(group) > 1 or (batch.limit and group[0][0] in batch.limit.texts):
+            # Until the write has its turn, a migration may add a trigger that makes it keep rows when it fails.
+            is_atomic = len(group) > 1 or (batch.atomic and traits(group[0][0]).dml)
+            if is_atomic or (batch.limit and group[0][0] in batch.limit.texts):
                 answers += _run_all(connection, batch._replace(statements=group))
             else:
                 answers.append(run(connection, group[0]))

@@ -15,6 +15,7 @@ from ledger.models import Account, Event
 from django_raftsqlite import CommitOutcomeUnknown, Unavailable, batches, later, reads, retry
 from django_raftsqlite import exceptions as driver
 from django_raftsqlite.consistency import UserSession
+from django_raftsqlite.gateway import batches as queue
 from django_raftsqlite.gateway import gateway
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.sqlite.sql.direct_writes import KnownSchema
@@ -225,6 +226,24 @@ def test_an_atomic_batch_keeps_no_row_after_a_trigger_that_another_process_has_c
                 cursor.execute(
                     "CREATE TRIGGER g BEFORE INSERT ON guarded WHEN new.x = 2 BEGIN SELECT raise(FAIL, 'no'); END"
                 )
+            with pytest.raises(IntegrityError):
+                batches.execute(["INSERT INTO guarded SELECT 1 UNION ALL SELECT 2"])
+            assert cursor.execute("SELECT x FROM guarded").fetchall() == []
+        finally:
+            cursor.execute("DROP TABLE guarded")
+
+
+def test_an_atomic_batch_keeps_no_row_after_a_trigger_that_is_created_while_it_waits(monkeypatch) -> None:
+    run_each = queue._run_each
+
+    def after_a_migration(own: Any, batch: Any) -> Any:
+        own.execute("CREATE TRIGGER g BEFORE INSERT ON guarded WHEN new.x = 2 BEGIN SELECT raise(FAIL, 'no'); END")
+        return run_each(own, batch)
+
+    monkeypatch.setattr(queue, "_run_each", after_a_migration)
+    with connection.cursor() as cursor:
+        cursor.execute("CREATE TABLE guarded(x)")
+        try:
             with pytest.raises(IntegrityError):
                 batches.execute(["INSERT INTO guarded SELECT 1 UNION ALL SELECT 2"])
             assert cursor.execute("SELECT x FROM guarded").fetchall() == []
