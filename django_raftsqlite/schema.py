@@ -175,7 +175,8 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
         is_renamed = old_field.column != new_field.column
         is_renamed = is_renamed and self.column_sql(model, old_field) == self.column_sql(model, new_field)
         for pending in [each for each in self.deferred_sql if is_renamed and isinstance(each, Statement)]:
-            if pending.parts.get("condition") and pending.references_table(model._meta.db_table):
+            condition = str(pending.parts.get("condition", ""))
+            if self.quote_name(old_field.column) in condition and pending.references_table(model._meta.db_table):
                 self.deferred_sql.remove(pending)
                 self.execute(pending, None)  # Its condition is text, in which only SQLite can rename the column.
         with self._room_for(model, new_field, old_field):

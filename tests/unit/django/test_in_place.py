@@ -315,3 +315,18 @@ def test_the_condition_of_an_index_follows_a_column_that_the_same_migration_rena
     sql("INSERT INTO place_other (x, b) VALUES (0, 1), (0, 1), (1, 1)")
     with pytest.raises(IntegrityError):
         sql("INSERT INTO place_other (x, b) VALUES (1, 1)")
+
+
+def test_a_pending_index_stays_pending_if_its_condition_lacks_the_renamed_column(state) -> None:
+    fields = [("id", models.AutoField(primary_key=True)), ("a", models.IntegerField()), ("b", models.IntegerField())]
+    unique = models.UniqueConstraint(fields=["b"], condition=models.Q(b=1), name="place_one_b")
+    migrate(
+        state,
+        migrations.DeleteModel("Other"),
+        migrations.CreateModel("Other", fields, {"constraints": [unique]}),
+        migrations.RunSQL("INSERT INTO place_other (a, b) VALUES (1, 1), (2, 1)"),
+        migrations.RenameField("Other", "a", "c"),
+        migrations.RunSQL("DELETE FROM place_other WHERE c = 2"),
+    )
+    with pytest.raises(IntegrityError):
+        sql("INSERT INTO place_other (c, b) VALUES (3, 1)")
