@@ -6,6 +6,7 @@ import json
 import os
 import re
 import sys
+import threading
 import time
 import unittest
 from pathlib import Path
@@ -46,6 +47,22 @@ def _commits(case: type) -> bool:
     return issubclass(case, TransactionTestCase) and not issubclass(case, TestCase)
 
 
+def _read_past_mocks() -> None:
+    """Let a node's threads read their files while a test has replaced ``Path.open``.
+
+    Django's tests of the debug pages count that mock's calls, and a node reads two small files every few seconds.
+    """
+    read_text, open_file = Path.read_text, Path.open
+
+    def read(path: Path, *args: Any, **kwargs: Any) -> str:
+        if not threading.current_thread().name.startswith("raftsqlite"):
+            return read_text(path, *args, **kwargs)
+        with open_file(path, "r", -1, *args, **kwargs) as file:
+            return file.read()
+
+    Path.read_text = read  # type: ignore[assignment]
+
+
 class Runner(DiscoverRunner):
     """Writes to the file that ``RAFTSUITE_REPORT`` names."""
 
@@ -55,6 +72,7 @@ class Runner(DiscoverRunner):
         total = len(list(iter_test_cases(suite)))
         # Before the tests, some of which put skips of their own there.
         own_reasons = _own_reasons()
+        _read_past_mocks()
         started, used = time.perf_counter(), time.process_time()
         result = super().run_suite(suite, **kwargs)
         seconds, processor = time.perf_counter() - started, time.process_time() - used
