@@ -348,10 +348,9 @@ def select(reader: Reader, sql: str, parameters: Any, owner: Readers, read: Read
 def bind(reader: Reader, sql: str, parameters: Any) -> Any:
     """Prepare and bind a statement exactly as every node will, without executing. Return the bound parameters.
 
-    From a mapping, only the names that the statement uses are kept. Raise PEP 249's exceptions, or the errors of
-    binding the parameters.
+    A mapping keeps only the names that the statement uses. Raise PEP 249's exceptions, or the errors of binding.
     """
-    adapted = adapt_all(parameters)
+    adapted, has_failed = adapt_all(parameters), False
     names: tuple[str | None, ...] = ()
 
     def stop(cursor: apsw.Cursor, _sql: str, _bindings: Any) -> bool:
@@ -364,16 +363,19 @@ def bind(reader: Reader, sql: str, parameters: Any) -> Any:
     try:
         while True:
             try:
+                if has_failed:  # Load another connection's change of the schema, which SQLite does not always notice.
+                    reader.connection.execute("SELECT 1 FROM sqlite_schema LIMIT 0")
                 raw.execute(sql, adapted)
+                break  # The SQL has only white space and comments.
             except apsw.ExecTraceAbort:
                 break
             except KeyError as missing:
                 assert isinstance(adapted, dict)
                 adapted[missing.args[0]] = named(parameters, missing.args[0])
             except Exception as error:
-                raise from_reader(error) from error
-            else:
-                break  # The SQL has only white space and comments.
+                if has_failed or not isinstance(error, apsw.SQLError):
+                    raise from_reader(error) from error
+                has_failed = True
     finally:
         raw.close(True)
     if isinstance(adapted, dict):

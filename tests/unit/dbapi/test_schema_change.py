@@ -1,4 +1,4 @@
-"""A SELECT that was prepared before the schema changed is described as it is now."""
+"""A statement that was prepared before the schema changed is checked and described as it is now."""
 
 from __future__ import annotations
 
@@ -45,3 +45,26 @@ def test_so_are_those_of_writes_of_transactions_and_of_empty_results(
         assert [row[0] for row in cursor] == [value] * int(where)
         connection.commit()
         connection.execute("DROP TABLE t")
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        (["CREATE INDEX i ON t(a)"], "DROP INDEX i"),
+        (["CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT 1; END"], "DROP TRIGGER g"),
+        (["ALTER TABLE t ADD c"], "ALTER TABLE t DROP c"),
+        (["ALTER TABLE t RENAME a TO c"], "ALTER TABLE t RENAME c TO a"),
+        (["INSERT INTO t VALUES (1, 2)", "ALTER TABLE t DROP b"], "ALTER TABLE t ADD b"),
+    ],
+)
+def test_a_write_that_another_connection_has_run_is_checked_against_the_current_schema(connect, before, after) -> None:
+    mine, other = connect(), connect()
+    for sql in ["CREATE TABLE t (a, b)", *before]:
+        other.execute(sql)
+    mine.execute("SELECT * FROM t").fetchall()
+    other.execute(after)
+    other.execute("DELETE FROM t")
+    mine.execute(before[0])
+    other.execute("DROP TABLE t")
+    with pytest.raises(dbapi.OperationalError, match="no such table"):
+        mine.execute(before[0])
