@@ -57,7 +57,7 @@ def test_so_are_those_of_writes_of_transactions_and_of_empty_results(
         (["INSERT INTO t VALUES (1, 2)", "ALTER TABLE t DROP b"], "ALTER TABLE t ADD b"),
     ],
 )
-def test_a_write_that_another_connection_has_run_is_checked_against_the_current_schema(connect, before, after) -> None:
+def test_a_write_that_another_connection_has_run_is_checked_against_the_new_schema(connect, before, after) -> None:
     mine, other = connect(), connect()
     for sql in ["CREATE TABLE t (a, b)", *before]:
         other.execute(sql)
