@@ -245,8 +245,7 @@ class Executor:
     def batchable_statement(self, sql: str, parameters: Any, schema: Schema) -> Statement | None:
         """Return the bound statement if it may be sent in one transaction with other writes, or else None.
 
-        Only an INSERT, UPDATE, DELETE or REPLACE qualifies, and only if it needs no dry run on the speculative
-        connection.
+        Only an INSERT, UPDATE, DELETE or REPLACE qualifies, and only if it needs no dry run.
         """
         if type(parameters) in (tuple, list) and len(parameters) > MAX_PARAMETERS:
             sql, parameters = with_literals(sql, parameters)
@@ -487,7 +486,7 @@ class Executor:
         except OperationalError as error:
             if not self._catch_up_after(error.__cause__, sql):
                 raise
-            bound = bind(self._readers.current(), sql, parameters)
+            bound = bind(self._readers.idle(), sql, parameters)
         statement = Statement(sql, bound, *moment(), counts=self._counts(sql, classified, writes=True))
         submit = partial(
             self._node.submit,
@@ -854,7 +853,7 @@ class Executor:
     def _classified_after(self, error: Exception, sql: Any) -> Classified:
         if self._catch_up_after(error, sql):
             try:
-                return classify(self._readers.current().connection, sql)
+                return classify(self._readers.idle().connection, sql)
             except Exception as again:
                 raise_if_interruption(again)
                 error = again

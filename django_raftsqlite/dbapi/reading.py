@@ -29,6 +29,7 @@ from ..sqlite.file.page_cache import PageCache
 from ..sqlite.file.readers import ReaderPool
 from ..sqlite.replay.execution import describe
 from ..sqlite.sql.direct_writes import Schema
+from ..sqlite.text import traits
 from .counting import Inserted
 from .errors import from_reader, operational
 from .script import Read
@@ -95,10 +96,7 @@ class Reader:
             self.connection.snapshot = Snapshot(monotonic(), what)
 
     def ended(self) -> None:
-        """Clear the record of the reader's snapshot after a read has ended, unless another read is still open.
-
-        The caller has already updated ``open``.
-        """
+        """Clear the record of the reader's snapshot after a read has ended, unless ``open`` counts another read."""
         self.cache.end()
         if not self.open:
             self.connection.snapshot = None
@@ -297,8 +295,7 @@ class Stream:
 def select(reader: Reader, sql: str, parameters: Any, owner: Readers, read: Read | None = None) -> Answer:
     """Start a read on ``reader``, and finish at once if there are few rows.
 
-    If given, ``read`` records the result in a transaction's script. Raise PEP 249's exceptions, or the errors of
-    binding the parameters.
+    ``read`` records the result in a transaction's script. Raise PEP 249's exceptions, or the errors of binding.
     """
     # Take the spare cursor away while in use, because a Python function in the SQL may run nested statements.
     raw, reader.spare = reader.spare or reader.connection.cursor(), None
@@ -311,6 +308,8 @@ def select(reader: Reader, sql: str, parameters: Any, owner: Readers, read: Read
     if read is not None:
         clock.enter(read.statement.clock, read.statement.seed)
     try:
+        if traits(sql).verb == "PRAGMA":  # A pragma that finds nothing does not check its copy of the schema.
+            reader.connection.execute("SELECT 1 FROM sqlite_schema LIMIT 0")
         try:
             raw.execute(sql, bound := bindable(parameters))
         except KeyError:
@@ -419,6 +418,8 @@ class Readers:
                 reader.set_apart()
                 alteration(reader.connection)
             self.home = reader
+            with suppress(apsw.Error):  # A pooled reader may have an old schema. The statement reports any error.
+                reader.connection.execute("SELECT 1 FROM sqlite_schema LIMIT 0")
         return self.home
 
     def serves(self, reader: Reader) -> bool:

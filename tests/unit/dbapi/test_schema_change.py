@@ -68,3 +68,49 @@ def test_a_write_that_another_connection_has_run_is_checked_against_the_new_sche
     other.execute("DROP TABLE t")
     with pytest.raises(dbapi.OperationalError, match="no such table"):
         mine.execute(before[0])
+
+
+@pytest.mark.parametrize("is_new", [False, True])
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "PRAGMA foreign_key_check",
+        "/* why */ pragma foreign_key_check(t)",
+        "PRAGMA foreign_key_list(t)",
+        "SELECT * FROM pragma_foreign_key_list('t')",
+    ],
+)
+def test_a_pragma_describes_the_current_schema(connect, sql, is_new) -> None:
+    mine, other = connect(), connect()
+    other.execute("PRAGMA foreign_keys = OFF")
+    other.execute("CREATE TABLE t (a PRIMARY KEY)")
+    mine.execute("SELECT * FROM t").fetchall()
+    other.execute("ALTER TABLE t ADD b REFERENCES t")
+    other.execute("INSERT INTO t VALUES (1, 77)")
+    if is_new:
+        mine.close()
+        mine = connect()
+    assert len(mine.execute(sql).fetchall()) == 1
+
+
+def test_a_new_connection_does_not_inherit_an_old_schema(connect) -> None:
+    former, other = connect(), connect()
+    other.execute("CREATE TABLE t (a)")
+    former.execute("SELECT * FROM t").fetchall()
+    former.close()
+    other.execute("ALTER TABLE t ADD b")
+    other.execute("INSERT INTO t VALUES (1, 2)")
+    assert connect().execute("SELECT * FROM t ORDER BY 2").fetchall() == [(1, 2)]
+
+
+@pytest.mark.parametrize("sql", ["INSERT INTO new VALUES (1)", "INSERT INTO new VALUES (2)"])
+def test_a_write_beside_a_half_read_select_finds_a_newer_table(connect, sql) -> None:
+    mine, other = connect(), connect()
+    other.execute("CREATE TABLE t (a)")
+    other.execute("INSERT INTO t SELECT value FROM json_each(?)", [str([*range(1000)])])
+    rows = mine.execute("SELECT * FROM t")
+    other.execute("CREATE TABLE new (a)")
+    other.execute("INSERT INTO new VALUES (1)")
+    mine.execute(sql)
+    assert other.execute("SELECT count(*) FROM new").fetchall() == [(2,)]
+    assert len(rows.fetchall()) == 1000
