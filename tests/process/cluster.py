@@ -83,6 +83,16 @@ def until_accepted(what: str, attempt: Callable[[], T], *refusals: str, timeout:
     return wait_until(what, accepted, timeout)[0]
 
 
+def pause(pid: int) -> None:
+    """Send SIGSTOP to a child process, and wait until all its threads have stopped.
+
+    The signal takes effect only when one of the threads is scheduled to handle it. The others run until then.
+    """
+    os.kill(pid, signal.SIGSTOP)
+    changed = os.WSTOPPED | os.WEXITED | os.WNOHANG | os.WNOWAIT
+    wait_until(f"process {pid} stands still", lambda: os.waitid(os.P_PID, pid, changed))
+
+
 class Worker:
     """A handle on one process that runs ``tests.process.worker`` or a similar ``module``. A handle is never reused.
 
@@ -152,13 +162,8 @@ class Worker:
             self._process.send_signal(number)
 
     def pause(self) -> None:
-        """Send SIGSTOP, and wait until all threads have stopped.
-
-        Only the thread that receives the signal stops immediately; the other threads keep running for a moment.
-        """
-        self.signal(signal.SIGSTOP)
-        changed = os.WSTOPPED | os.WEXITED | os.WNOHANG | os.WNOWAIT
-        wait_until(f"process {self.pid} stands still", lambda: os.waitid(os.P_PID, self.pid, changed))
+        """Stop the process until SIGCONT."""
+        pause(self.pid)
 
     def kill(self) -> None:
         """Kill the process with SIGKILL, and wait for the exit."""

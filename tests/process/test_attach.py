@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import signal
 import socket
 from functools import partial
@@ -79,10 +78,10 @@ def test_a_transaction_that_misses_the_next_host_and_loses_a_row_is_lost(alone: 
     other = alone.attach()
     guest.call("begin")
     guest.call("sql", query="update ledger_account set balance = balance - 1 where balance = 1000")
-    os.kill(guest.pid, signal.SIGSTOP)
+    guest.pause()
     alone.kill()
     other.call("set_balance", name="account 0", balance=7)
-    os.kill(guest.pid, signal.SIGCONT)
+    guest.signal(signal.SIGCONT)
     write = "insert into ledger_account (name, balance) values ('new', 1)"
     with pytest.raises(RemoteError, match="another writer") as caught:
         guest.call("sql", query=write)

@@ -15,7 +15,7 @@ from tests.support.deadlines import scaled
 from tests.support.ports import free_ports
 
 from .cache_client import Client
-from .cluster import wait_until
+from .cluster import pause, wait_until
 
 ROUNDS = int(os.environ.get("RAFTSQLITE_CACHE_ROUNDS", "100"))
 BOTH = ("default", "cache")
@@ -92,7 +92,7 @@ def test_a_machine_whose_site_lags_stores_nothing(site: CachingMachines) -> None
     first("sql('UPDATE price SET cents = -1'), cache.delete('price'), price()")
     both = "cache.get('price'), sql('SELECT * FROM price')"  # the two clusters replicate independently
     wait_until("the last machine has the price", sees(last, both, (-1, [(-1,)])))
-    site.sidecar.process.send_signal(signal.SIGSTOP)
+    pause(site.sidecar.process.pid)
     try:
         update = "sql('UPDATE price SET cents = -2'), cache.delete('price')"
         wait_until("the others write", sees(first, update, ([], True)))
@@ -209,6 +209,6 @@ def test_a_page_goes_on_while_the_other_machines_are_silent_but_still_connected(
         site = CachingMachines(tmp_path, stack)
         first, *others = site.machines
         for machine in others:
-            machine.process.send_signal(signal.SIGSTOP)
+            pause(machine.process.pid)
             stack.callback(machine.process.send_signal, signal.SIGCONT)
         assert first("[cache.set(f'key{n}', 'late') for n in range(20)], cache.get('key0')") == ([None] * 20, None)

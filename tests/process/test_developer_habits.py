@@ -17,6 +17,8 @@ from tests.support.forks import fork
 from tests.support.nodes import InProcessNodes, eventually, write
 from tests.support.sites import Site
 
+from .cluster import pause
+
 MANAGE = """
 import os, sys
 from django.core.management import execute_from_command_line
@@ -94,7 +96,7 @@ def test_errors_name_the_shell_that_is_suspended_or_has_a_deleted_file_open(tmp_
         for advice in (f"process {pid} still hosts.*end that process", f"suspended.*kill -CONT {pid}"):
             with closing(ProcessNode(config)) as node, pytest.raises(OperationalError, match=advice):
                 node.backend()
-            os.kill(pid, signal.SIGSTOP)
+            pause(pid)
     finally:
         os.kill(pid, signal.SIGKILL)
         os.waitpid(pid, 0)

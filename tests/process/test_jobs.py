@@ -14,7 +14,7 @@ import pytest
 from tests.support.deadlines import scaled
 from tests.support.printing import Printing
 
-from .cluster import Cluster, ClusterNode, check_files, wait_until
+from .cluster import Cluster, ClusterNode, check_files, pause, wait_until
 from .conftest import NewCluster
 from .job_workers import DEADLINE, SOAK, numbers, queue_site
 
@@ -146,7 +146,7 @@ def test_a_worker_that_was_only_paused_uses_up_no_attempt(cluster: Cluster, tmp_
     shell(cluster, f"wait_for_file.enqueue({str(place)!r}, {str(go)!r})")
     first = start(cluster[0], *WORKER)
     wait_until("the task has begun", lambda: numbers(place) == [1], DEADLINE)
-    os.kill(first.pid, signal.SIGSTOP)
+    pause(first.pid)
     start(cluster[0], *WORKER, "--attempts=1")
     wait_until("the task has failed", lambda: only_task(cluster)[0] == "FAILED", DEADLINE)
     go.touch()

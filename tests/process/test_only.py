@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import signal
 import sys
 import time
@@ -16,7 +15,7 @@ import pytest
 
 from tests.support.printing import Printing
 
-from .cluster import ClusterNode, wait_until
+from .cluster import ClusterNode, pause, wait_until
 from .conftest import NewCluster
 from .proxy import Network
 
@@ -94,7 +93,7 @@ def test_the_command_moves_when_its_machine_is_lost_and_never_runs_twice(
         supervisors[run.machine].end(signal.SIGKILL)
 
         run = running(tmp_path, after=run.token)
-        os.kill(supervisors[run.machine].pid, signal.SIGSTOP)
+        pause(supervisors[run.machine].pid)
         running(tmp_path, after=run.token)
         late = manage(cluster[run.machine], "shell", "--command", WRITE, RAFT_FENCE=run.fence)
         late.wait_for(rf"LockLost.*'beat' was lost \(token {run.token}\)")
