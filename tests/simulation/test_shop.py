@@ -38,8 +38,11 @@ def test_exiting_hosts_and_new_leaders_cost_neither_an_id_nor_a_row_lock():
 
 
 def test_safety_does_not_rest_on_row_locks():
-    report = run(replace(TROUBLED, seconds=4.0), switched_off=locks_expire_early)  # as above
-    assert report.violation is None and report.read_committed > 20
+    """Elections and expired locks end most transactions, so the number that commit varies threefold between runs."""
+    scenarios = [replace(TROUBLED, seed=seed, seconds=4.0) for seed in range(3)]
+    reports = [run(scenario, switched_off=locks_expire_early) for scenario in scenarios]
+    assert [report.violation for report in reports] == [None] * len(reports)
+    assert sum(report.read_committed for report in reports) > 20 * len(reports)
 
 
 @pytest.mark.parametrize(
