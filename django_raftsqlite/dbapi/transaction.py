@@ -11,14 +11,14 @@ from typing import NamedTuple
 import apsw
 
 from ..common.interruptions import on_interruption
-from ..exceptions import Error, HostLost, TransactionConflict, Unavailable
+from ..exceptions import Error, HostLost, NotSupportedError, TransactionConflict, Unavailable
 from ..node.api import Ended, LeaseLost, LockTimeouts, Node, Urgency, WriteSession
 from ..sqlite.entry import Base, Counts, Fence, NewIds, Parameters, Result, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.service_tables import CREATES_NOTICES
 from ..sqlite.sql.classify import may_count
 from ..sqlite.tables import read_base
-from ..sqlite.text import has_keyword, quoted
+from ..sqlite.text import names, quoted
 from .activity import Activity
 from .counting import Inserted
 from .errors import from_statement, operational
@@ -47,7 +47,7 @@ class Transaction(ABC):
 
     - ``reader`` holds a snapshot, which ``base`` identifies, until the first write. ``reads`` counts the SELECTs.
     - ``lost`` is the failure that has rolled the transaction back, which then accepts only ROLLBACK.
-    - ``defines`` says that it has changed the schema, and ``inserted`` is its last statement's new rowid.
+    - ``schema_words`` are the words of its changes of the schema, and ``inserted`` is its last statement's new rowid.
     - ``seen`` is the newest state on which it has run, if that may not be committed yet.
     - ``deadline`` ends the waits of the current statement, and the executor restarts it for the next.
     - The functions in ``at_end`` are called after the commit or rollback, and must not raise.
@@ -84,8 +84,8 @@ class Transaction(ABC):
         self.seen: Base | None = None
         self.reads = 0
         self.lost: BaseException | None = None
-        self.over = self.defer_foreign_keys = False
-        self.defines = self.defines_indirect = self._depends_on_schema_change = False
+        self.over = self.defer_foreign_keys = self._depends_on_schema_change = False
+        self.schema_words: set[str] = set()
         self.counting = ""  # its own definitions that may read `changes()` or a related function
         self.inserted: Inserted | None = None
         self.at_end: list[Callable[[], object]] = []
@@ -138,8 +138,8 @@ class Transaction(ABC):
 
     def note_schema_change(self, sql: str) -> None:
         """Record that a statement has changed the schema."""
-        self.defines, self.counting = True, self.counting + (f"{sql}\n" if may_count(sql) else "")
-        self.defines_indirect |= any(has_keyword(sql, each) for each in ("VIEW", "TRIGGER", "RENAME"))
+        self.schema_words |= names(sql)
+        self.counting += f"{sql}\n" if may_count(sql) else ""
         self._depends_on_schema_change |= not sql.startswith(CREATES_NOTICES)
 
     def hand_over(self, successor: Transaction) -> Transaction:
@@ -331,6 +331,9 @@ class Transaction(ABC):
             self.deadline.restart()
         changed = self.has_written
         try:
+            if self.schema_words & {"temp", "temporary"}:  # these would stay on the node's writable connection
+                for (name,) in self.execute("SELECT name FROM sqlite_temp_schema", None, writes=False).rows:
+                    raise NotSupportedError(f"The transaction was rolled back: drop the temporary {name!r} first.")
             if changed or not self._saw_the_newest():
                 self._commit()
                 self.activity.committed = changed

@@ -8,7 +8,7 @@ from __future__ import annotations
 import enum
 import re
 from contextlib import closing
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache
 from itertools import dropwhile, islice, pairwise
 from typing import Final
@@ -21,7 +21,7 @@ from .. import forking
 from ..determinism.connections import SQLiteConnection
 from ..determinism.functions import COUNTING
 from ..tables import PREFIX
-from ..text import DML, MAX_CACHED_LENGTH, Token, comments, has_keyword, is_blank, quoted, renamed, tokens, traits
+from ..text import DML, MAX_CACHED_LENGTH, Token, comments, has_keyword, quoted, renamed, target_table, tokens, traits
 from . import pragmas
 from .definitions import check_definition
 from .pragmas import Rule
@@ -102,26 +102,19 @@ def classify(connection: apsw.Connection, sql: str) -> Classified:
     and apsw.Error if SQLite cannot prepare the statement.
     """
     try:
-        cached: Classified = connection.classified[sql]  # type: ignore[attr-defined]
+        return connection.classified[sql]  # type: ignore[attr-defined,no-any-return]
     except (KeyError, AttributeError):
-        return _classify_uncached(connection, sql)
-    return cached
-
-
-def _classify_uncached(connection: apsw.Connection, sql: str) -> Classified:
-    classified = _classify(connection, sql)
+        classified = _classify(connection, sql)
     if isinstance(connection, SQLiteConnection):
         if classified.private:
             connection.private = True
             connection.classified = {}
-        if not connection.private and classified.kind is not Kind.LOCAL:
+        if not connection.private and classified.kind is not Kind.LOCAL and len(sql) <= MAX_CACHED_LENGTH:
             _remember(connection.classified, sql, classified)
     return classified
 
 
 def _remember(cache: dict[str, Classified], sql: str, classified: Classified) -> None:
-    if len(sql) > MAX_CACHED_LENGTH:
-        return
     if len(cache) >= _CACHE_SIZE:
         # Evict the oldest quarter. A hit must remain a single dictionary lookup, so the order of use is not tracked.
         for text in list(islice(cache, _CACHE_SIZE // 4)):
@@ -280,24 +273,7 @@ def _write(connection: apsw.Connection, sql: str, verb: str) -> Classified:
         return _read(connection, sql, "SELECT")  # WITH replace AS (...) SELECT
     if details.schemas - {"main"}:
         return _private_write(sql, verb, details)
-    if verb in DML:
-        own = sorted(table for table in details.changed if table.startswith("sqlite_") and table != "sqlite_sequence")
-        if own:
-            raise NotSupportedError(
-                f"{own[0]} is SQLite's own table; changes take effect only after a restart. Run ANALYZE instead."
-            )
-    if details.physical:
-        raise NotSupportedError(
-            f"{min(details.physical)} differs between nodes; read it first, and pass what you read as a parameter."
-        )
-    if "load_extension" in details.functions:
-        raise NotSupportedError(
-            "load_extension() cannot be replicated; register functions with OPTIONS['functions']."
-        )
-    if _calls(sql, "fts5_locale") and not _of_modules(connection, details.changed):
-        raise NotSupportedError(
-            "fts5_locale() differs between nodes: a write may pass its result only to an FTS5 table."
-        )
+    _check_replicable(connection, sql, details)
     return Classified(
         Kind.WRITE,
         verb,
@@ -309,6 +285,30 @@ def _write(connection: apsw.Connection, sql: str, verb: str) -> Classified:
         selects=_selects(sql, verb, prepared=details.selects),
         counting=not COUNTING.isdisjoint(details.functions),
     )
+
+
+def classify_by_text(connection: apsw.Connection, sql: str, *, has_new_modules: bool) -> Classified:
+    """Classify a statement that only its transaction may be able to prepare. Raises NotSupportedError."""
+    if (text := traits(sql)).verb in {"SELECT", "VALUES", "EXPLAIN"}:
+        return classify_read(sql, text.verb)
+    details = replace(_by_text(sql), changed={target_table(sql)} if text.dml else set())
+    _check_replicable(connection, sql, details, may_be_module=has_new_modules or not text.dml)
+    return Classified(Kind.WRITE, text.verb, dml=text.dml, insert=text.insert, counting=may_count(sql))
+
+
+def _check_replicable(connection: apsw.Connection, sql: str, used: _Prepared, *, may_be_module: bool = False) -> None:
+    own = [table for table in used.changed if table.startswith("sqlite_") and table != "sqlite_sequence"]
+    if own and traits(sql).dml:
+        why = f"{min(own)} is SQLite's own table; changes take effect only after a restart. Run ANALYZE instead."
+    elif used.physical:
+        why = f"{min(used.physical)} differs between nodes; read it first, and pass what you read as a parameter."
+    elif "load_extension" in used.functions:
+        why = "load_extension() cannot be replicated; register functions with OPTIONS['functions']."
+    elif _calls(sql, "fts5_locale") and not (may_be_module or _of_modules(connection, used.changed)):
+        why = "fts5_locale() differs between nodes: a write may pass its result only to an FTS5 table."
+    else:
+        return
+    raise NotSupportedError(why)
 
 
 def _private_write(sql: str, verb: str, details: _Prepared) -> Classified:
@@ -453,7 +453,7 @@ def _prepare_once(connection: apsw.Connection, sql: str) -> _Prepared:
     finally:
         connection.authorizer = previous
         cursor.close(True)
-    if not is_blank(tail):
+    if traits(tail).verb:
         raise ProgrammingError(_STACKED)
     if found.altered:  # A rename also rewrites temporary triggers that mention the table. Only its own schema counts.
         found.schemas = found.written = found.altered

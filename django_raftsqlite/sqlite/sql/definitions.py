@@ -25,13 +25,11 @@ def check_definition(connection: apsw.Connection, sql: str) -> None:
             module = words[using + 1].name
             if module.lower() not in _known(connection, "module"):
                 raise NotSupportedError(f"There is no module {module}; every node must have it.")
-    elif kind in {"TRIGGER", "VIEW"}:
-        unknown = _unknown_calls(connection, words, upper)
-        if unknown:
-            raise NotSupportedError(
-                f"There is no function {unknown}(); a {kind.lower()} may call only functions that every node has."
-                " Register it with OPTIONS['functions'] first."
-            )
+    elif kind in {"TRIGGER", "VIEW"} and (unknown := _unknown_calls(connection, words, upper)):
+        raise NotSupportedError(
+            f"There is no function {unknown}(); a {kind.lower()} may call only functions that every node has."
+            " Register it with OPTIONS['functions'] first."
+        )
 
 
 _KEYWORDS: Final = """

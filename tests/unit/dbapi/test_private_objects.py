@@ -103,3 +103,61 @@ def test_a_table_is_never_read_in_place_of_the_temporary_one_that_hides_it(site,
     with pytest.raises(NotSupportedError, match="emporary"):
         db.execute(sql)
     assert db.execute("SELECT name FROM main.line JOIN item ON item.id = line.item").fetchall() == [("a",)]
+
+
+@pytest.fixture(params=[False, True], ids=["serializable", "read committed"])
+def migrating(request, site):
+    """A transaction with a new table, so that its connection's reader cannot prepare what uses that table."""
+    db = site.connect()
+    db.read_committed = request.param
+    db.executescript("ANALYZE; BEGIN; CREATE TABLE added (a); INSERT INTO added VALUES (1), (2)")
+    return db
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "CREATE TEMP TABLE unrelated AS SELECT * FROM added",
+        'CREATE TABLE "Temp".unrelated AS SELECT * FROM added',
+        "CREATE TEMPORARY TRIGGER unrelated AFTER INSERT ON added BEGIN DELETE FROM line; END",
+    ],
+)
+def test_no_commit_leaves_a_temporary_object_to_other_connections(site, migrating, sql):
+    migrating.execute(sql)
+    with pytest.raises(NotSupportedError, match="temporary 'unrelated'"):
+        migrating.execute("COMMIT")
+    assert not migrating.in_transaction
+    other = site.connect()
+    other.execute("INSERT INTO unrelated VALUES (77)")
+    assert (77,) in other.execute("SELECT * FROM unrelated").fetchall()
+    assert other.execute("SELECT 1 FROM sqlite_schema WHERE name = 'added'").fetchall() == []
+
+
+def test_a_migration_may_use_a_temporary_table_that_it_drops_again(migrating):
+    migrating.execute("CREATE TEMP TABLE scratch AS SELECT a FROM added WHERE a = 1")
+    migrating.execute("DELETE FROM added WHERE a IN scratch")
+    migrating.execute("DROP TABLE scratch")
+    migrating.execute("ALTER TABLE added RENAME a TO temp")
+    migrating.execute("COMMIT")
+    assert migrating.execute("SELECT temp FROM added").fetchall() == [(2,)]
+
+
+@pytest.mark.parametrize(
+    ("sql", "why"),
+    [
+        ("INSERT INTO added SELECT pageno FROM dbstat", "dbstat differs between nodes"),
+        ("UPDATE added SET a = (SELECT file FROM pragma_database_list)", "pragma_database_list differs between"),
+        ("INSERT INTO sqlite_stat1 SELECT 'line', NULL, a FROM added", "sqlite_stat1 is SQLite's own table"),
+        ("INSERT INTO added VALUES (fts5_locale('de', 'text'))", "fts5_locale.. differs between nodes"),
+    ],
+)
+def test_a_new_table_lets_no_write_pass_that_differs_between_nodes(migrating, sql, why):
+    with pytest.raises(NotSupportedError, match=why):
+        migrating.execute(sql)
+
+
+def test_a_migration_may_fill_its_new_search_index_with_a_locale(migrating):
+    migrating.execute("CREATE VIRTUAL TABLE found USING fts5(text, locale=1)")
+    migrating.execute("INSERT INTO found SELECT fts5_locale('de', 'Haus ' || a) FROM added")
+    migrating.execute("COMMIT")
+    assert migrating.execute("SELECT count(*) FROM found('haus')").fetchall() == [(2,)]
