@@ -31,7 +31,7 @@ from ..sqlite.determinism.capabilities import c_functions_of_statement
 from ..sqlite.entry import Base, Counts, Fence, Parameters, Result, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.sql import pragmas
-from ..sqlite.sql.classify import Classified, Kind, classify, classify_by_text, private_names
+from ..sqlite.sql.classify import Classified, Kind, classify, classify_read, may_count, private_names
 from ..sqlite.sql.direct_writes import Schema
 from ..sqlite.tables import read_base, read_protocol
 from ..sqlite.text import DEFINING, DML, has_keyword, masked, statements, traits
@@ -55,7 +55,6 @@ from .waiting.warning import WARN_AFTER_SECONDS, caller, warn_if_others_waited
 _T = TypeVar("_T")
 
 _LOG_TIME = re.compile(r"\braftsqlite_time\s*\(\s*\)", re.IGNORECASE)
-_INDIRECT = frozenset({"view", "trigger", "rename"})
 _TEMPORARY_DEFINITIONS = "SELECT coalesce(group_concat(sql, char(10)), '') FROM sqlite_temp_schema"
 
 
@@ -573,7 +572,7 @@ class Executor:
     def _hidden_counting(self, sql: str) -> str:
         """Return the definitions of the views, triggers and defaults through which ``sql`` may read the counters."""
         schema, transaction = self._readers.schema(), self.transaction
-        if transaction is not None and (transaction.counting or transaction.schema_words & _INDIRECT):
+        if transaction and (transaction.counting or transaction.schema_words & {"view", "trigger", "rename"}):
             return schema.counting + transaction.counting
         return schema.counting if schema.may_hide_counting(sql) else ""
 
@@ -876,8 +875,9 @@ class Executor:
             raise raised from (None if raised is error else error)
         if len(list(statements(sql))) > 1:
             raise ProgrammingError("You can only execute one statement at a time.")
-        has_new_modules = "virtual" in transaction.schema_words
-        return classify_by_text(self._readers.current().connection, sql, has_new_modules=has_new_modules)
+        if (text := traits(sql)).verb in {"SELECT", "VALUES", "EXPLAIN"}:
+            return classify_read(sql, text.verb)
+        return Classified(Kind.WRITE, text.verb, dml=text.dml, insert=text.insert, counting=may_count(sql))
 
 
 def _answer(result: Result) -> Answer:

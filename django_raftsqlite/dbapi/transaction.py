@@ -329,12 +329,12 @@ class Transaction(ABC):
         self.activity.statement = "COMMIT"
         if not self.lease.timeouts.autocommit:  # the COMMIT of an autocommit write is part of that statement
             self.deadline.restart()
-        changed = self.has_written
         try:
-            if self.schema_words & {"temp", "temporary"}:  # these would stay on the node's writable connection
-                for (name,) in self.execute("SELECT name FROM sqlite_temp_schema", None, writes=False).rows:
-                    raise NotSupportedError(f"The transaction was rolled back: drop the temporary {name!r} first.")
-            if changed or not self._saw_the_newest():
+            may_leave = self.schema_words & {"temp", "temporary"}  # objects that every writer would then share
+            if may_leave and (left := self.execute("SELECT name FROM sqlite_temp_schema", None, writes=False).rows):
+                listed = ", ".join(repr(name) for (name,) in left)
+                raise NotSupportedError(f"The transaction was rolled back: drop the temporary {listed} first.")
+            if (changed := self.has_written) or not self._saw_the_newest():
                 self._commit()
                 self.activity.committed = changed
         except StatementError as error:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 
 import apsw
@@ -23,6 +23,7 @@ from ..file.page_cache import WriterCache
 from ..replay.digest import MAX_MEMORY_BYTES, Recorder
 from ..replay.execution import run
 from ..replay.table_digest import ReachedTables
+from ..sql.classify import dry_run_refusal, has_physical_reads
 from ..sql.pragmas import StatePragmas
 from ..sql.table_keys import TableKeys, read_table_keys
 from ..tables import read_place
@@ -66,17 +67,13 @@ class SpeculativeConnection:
         self._has_foreign_functions = bool(self._connection.registry.foreign)
         self._reached: ReachedTables | None = None
         self._records = self._disturbed = False
-        self._changed_schema = False
+        self.changed_schema = False  # since begin()
         self._on_top = self._takes_locks = False
         self._protocol = self._definitions = 0
         self._locking: Locking | None = None
         self._keys: dict[str, TableKeys | None] = {}
+        self._has_physical_reads = cache(partial(has_physical_reads, self._connection))
         self.base: Base | None = None
-
-    @property
-    def changed_schema(self) -> bool:
-        """Whether the schema was changed since :meth:`begin`."""
-        return self._changed_schema
 
     @property
     def in_transaction(self) -> bool:
@@ -94,12 +91,11 @@ class SpeculativeConnection:
             self._pragmas.set_outside(state)
             connection.execute("BEGIN IMMEDIATE")
             self._pragmas.set_within(state)
-            before = self.base
+            lineage = self.base and self.base.lineage
             self.base, self._protocol, definitions = read_place(connection)
-            if not definitions or (before and before.lineage != self.base.lineage):
-                self._keys.clear()  # the count of schema changes says nothing
+            if not definitions or definitions != self._definitions or lineage != self.base.lineage:
+                self._forget_schema()  # a count of 0, or another lineage's, says nothing
             if definitions != self._definitions:
-                self._keys.clear()
                 self._definitions = definitions
                 self._recorder.schema_changed()
             self._restart_counters()
@@ -156,7 +152,7 @@ class SpeculativeConnection:
 
     def undo(self) -> None:
         """Roll back the current transaction. Changes left by :meth:`keep` stay if possible. Never raises."""
-        if self._on_top and self._connection.in_transaction and not self._changed_schema:
+        if self._on_top and self._connection.in_transaction and not self.changed_schema:
             with suppress(apsw.Error):
                 self._connection.execute(f"ROLLBACK TO {_ON_TOP}")
                 self.keep()
@@ -193,6 +189,8 @@ class SpeculativeConnection:
         try:
             if isinstance(command, Replay):
                 return replay(self._connection, command, self._prepare_replay)
+            if why := dry_run_refusal(self._connection, statement.sql, self._has_physical_reads):
+                raise StatementError(0, why, "unsupported")
             self._prepare(statement.sql)
             return with_new_ids(self._connection, self._keys_of, partial(self._run, command), statement)
         except Exception as error:
@@ -206,8 +204,12 @@ class SpeculativeConnection:
             raise converted from error
         finally:
             self._recorder.check_size()
-            if self._changed_schema and verb not in QUERIES:
-                self._keys.clear()
+            if self.changed_schema and verb not in QUERIES:
+                self._forget_schema()
+
+    def _forget_schema(self) -> None:
+        self._keys.clear()
+        self._has_physical_reads.cache_clear()
 
     def _prepare_replay(self, sql: str) -> None:
         self._recorder.check_size()
@@ -218,7 +220,7 @@ class SpeculativeConnection:
         if verb in DML and self._takes_locks:
             self._cache.grow_if_spilled()
         if verb in DDL:
-            self._changed_schema = True
+            self.changed_schema = True
             self._record_no_more()
         elif verb == "ROLLBACK":  # TO a savepoint
             self._disturbed = True
@@ -277,13 +279,13 @@ class SpeculativeConnection:
         except (apsw.Error, OSError) as error:
             raise_if_interruption(error)
         self._pragmas.transaction_ended()
-        if self._changed_schema:
+        if self.changed_schema:
             # ROLLBACK undoes ANALYZE in the file, not in this connection's memory.
             with suppress(apsw.Error):
                 connection.execute("PRAGMA writable_schema = RESET")
-            self._keys.clear()
+            self._forget_schema()
             self._pragmas.forget()
-            self._changed_schema = False
+            self.changed_schema = False
 
     def _trim_wal(self) -> None:
         """Truncate the WAL after its last commit, where SQLite leaves the pages of a large rollback."""

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import enum
 import re
+from collections.abc import Callable
 from contextlib import closing
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import cache
 from itertools import dropwhile, islice, pairwise
 from typing import Final
@@ -21,7 +22,7 @@ from .. import forking
 from ..determinism.connections import SQLiteConnection
 from ..determinism.functions import COUNTING
 from ..tables import PREFIX
-from ..text import DML, MAX_CACHED_LENGTH, Token, comments, has_keyword, quoted, renamed, target_table, tokens, traits
+from ..text import DML, MAX_CACHED_LENGTH, Token, comments, has_keyword, quoted, renamed, tokens, traits
 from . import pragmas
 from .definitions import check_definition
 from .pragmas import Rule
@@ -34,6 +35,7 @@ FOR_UPDATE_SKIP_LOCKED: Final = "/* raftsqlite: for update skip locked */"
 _MARKERS: Final = frozenset({FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED})
 _CACHE_SIZE: Final = 4096
 _IN_NAME: Final = re.compile(r"\bIN\b(?!\s*\()", re.IGNORECASE)
+_SUSPECT: Final = re.compile("dbstat|pragma_|sqlite_stat[14]|sqlite_dbpage|fts5_locale")
 _STACKED: Final = "You can only execute one statement at a time."
 
 
@@ -110,16 +112,12 @@ def classify(connection: apsw.Connection, sql: str) -> Classified:
             connection.private = True
             connection.classified = {}
         if not connection.private and classified.kind is not Kind.LOCAL and len(sql) <= MAX_CACHED_LENGTH:
-            _remember(connection.classified, sql, classified)
+            if len(known := connection.classified) >= _CACHE_SIZE:
+                # Evict the oldest quarter. A hit must remain a single lookup, so the order of use is not tracked.
+                for text in list(islice(known, _CACHE_SIZE // 4)):
+                    known.pop(text, None)
+            known[sql] = classified
     return classified
-
-
-def _remember(cache: dict[str, Classified], sql: str, classified: Classified) -> None:
-    if len(cache) >= _CACHE_SIZE:
-        # Evict the oldest quarter. A hit must remain a single dictionary lookup, so the order of use is not tracked.
-        for text in list(islice(cache, _CACHE_SIZE // 4)):
-            cache.pop(text, None)
-    cache[sql] = classified
 
 
 def _classify(connection: apsw.Connection, sql: str) -> Classified:
@@ -273,7 +271,8 @@ def _write(connection: apsw.Connection, sql: str, verb: str) -> Classified:
         return _read(connection, sql, "SELECT")  # WITH replace AS (...) SELECT
     if details.schemas - {"main"}:
         return _private_write(sql, verb, details)
-    _check_replicable(connection, sql, details)
+    if why := _refusal(connection, sql, details):
+        raise NotSupportedError(why)
     return Classified(
         Kind.WRITE,
         verb,
@@ -287,28 +286,30 @@ def _write(connection: apsw.Connection, sql: str, verb: str) -> Classified:
     )
 
 
-def classify_by_text(connection: apsw.Connection, sql: str, *, has_new_modules: bool) -> Classified:
-    """Classify a statement that only its transaction may be able to prepare. Raises NotSupportedError."""
-    if (text := traits(sql)).verb in {"SELECT", "VALUES", "EXPLAIN"}:
-        return classify_read(sql, text.verb)
-    details = replace(_by_text(sql), changed={target_table(sql)} if text.dml else set())
-    _check_replicable(connection, sql, details, may_be_module=has_new_modules or not text.dml)
-    return Classified(Kind.WRITE, text.verb, dml=text.dml, insert=text.insert, counting=may_count(sql))
+def has_physical_reads(connection: apsw.Connection) -> bool:
+    """Return whether a view or trigger may read a table whose content differs between nodes."""
+    found = connection.execute("SELECT sql FROM sqlite_schema WHERE NOT rootpage AND instr(lower(sql), 'pragma_')")
+    return any(_by_text(str(sql)).physical for (sql,) in found.fetchall())
 
 
-def _check_replicable(connection: apsw.Connection, sql: str, used: _Prepared, *, may_be_module: bool = False) -> None:
+def dry_run_refusal(connection: apsw.Connection, sql: str, is_schema_suspect: Callable[[], bool]) -> str:
+    """Return why a write cannot be replicated, if so. Unlike a reader, a dry run sees triggers and its own schema."""
+    may_store = traits(sql).dml or (traits(sql).verb == "CREATE" and not has_keyword(sql, "TRIGGER"))
+    is_suspect = may_store and (is_schema_suspect() or _SUSPECT.search(sql.lower()))
+    return _refusal(connection, sql, _prepare_once(connection, sql)) if is_suspect else ""
+
+
+def _refusal(connection: apsw.Connection, sql: str, used: _Prepared) -> str:
     own = [table for table in used.changed if table.startswith("sqlite_") and table != "sqlite_sequence"]
     if own and traits(sql).dml:
-        why = f"{min(own)} is SQLite's own table; changes take effect only after a restart. Run ANALYZE instead."
-    elif used.physical:
-        why = f"{min(used.physical)} differs between nodes; read it first, and pass what you read as a parameter."
-    elif "load_extension" in used.functions:
-        why = "load_extension() cannot be replicated; register functions with OPTIONS['functions']."
-    elif _calls(sql, "fts5_locale") and not (may_be_module or _of_modules(connection, used.changed)):
-        why = "fts5_locale() differs between nodes: a write may pass its result only to an FTS5 table."
-    else:
-        return
-    raise NotSupportedError(why)
+        return f"{min(own)} is SQLite's own table; changes take effect only after a restart. Run ANALYZE instead."
+    if used.physical:
+        return f"{min(used.physical)} differs between nodes; read it first, and pass what you read as a parameter."
+    if "load_extension" in used.functions:
+        return "load_extension() cannot be replicated; register functions with OPTIONS['functions']."
+    if _calls(sql, "fts5_locale") and not _of_modules(connection, used.changed):
+        return "fts5_locale() differs between nodes: a write may pass its result only to an FTS5 table."
+    return ""
 
 
 def _private_write(sql: str, verb: str, details: _Prepared) -> Classified:

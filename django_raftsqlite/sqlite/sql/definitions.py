@@ -19,12 +19,9 @@ def check_definition(connection: apsw.Connection, sql: str) -> None:
     words = [token for token in tokens(sql) if token.text != ";"]
     upper = [word.text.upper() if word.kind == "word" else "" for word in words]
     kind = next((word for word in upper if word not in {"CREATE", "TEMP", "TEMPORARY"}), "")
-    if kind == "VIRTUAL" and "USING" in upper:
-        using = upper.index("USING")
-        if using + 1 < len(words):
-            module = words[using + 1].name
-            if module.lower() not in _known(connection, "module"):
-                raise NotSupportedError(f"There is no module {module}; every node must have it.")
+    if kind == "VIRTUAL" and "USING" in upper[:-1]:
+        if (module := words[upper.index("USING") + 1].name).lower() not in _known(connection, "module"):
+            raise NotSupportedError(f"There is no module {module}; every node must have it.")
     elif kind in {"TRIGGER", "VIEW"} and (unknown := _unknown_calls(connection, words, upper)):
         raise NotSupportedError(
             f"There is no function {unknown}(); a {kind.lower()} may call only functions that every node has."

@@ -133,10 +133,19 @@ def test_no_commit_leaves_a_temporary_object_to_other_connections(site, migratin
     assert other.execute("SELECT 1 FROM sqlite_schema WHERE name = 'added'").fetchall() == []
 
 
+def test_no_commit_leaves_temporary_statistics_that_would_hide_the_real_ones(migrating):
+    for sql in ("CREATE TEMP TABLE scratch AS SELECT a FROM added", "ANALYZE scratch", "DROP TABLE scratch"):
+        migrating.execute(sql)
+    with pytest.raises(NotSupportedError, match="drop the temporary 'sqlite_stat1', 'sqlite_stat4' first"):
+        migrating.execute("COMMIT")
+
+
 def test_a_migration_may_use_a_temporary_table_that_it_drops_again(migrating):
     migrating.execute("CREATE TEMP TABLE scratch AS SELECT a FROM added WHERE a = 1")
     migrating.execute("DELETE FROM added WHERE a IN scratch")
-    migrating.execute("DROP TABLE scratch")
+    migrating.execute("ANALYZE scratch")
+    for table in ("scratch", "sqlite_stat1", "sqlite_stat4"):
+        migrating.execute(f"DROP TABLE temp.{table}")
     migrating.execute("ALTER TABLE added RENAME a TO temp")
     migrating.execute("COMMIT")
     assert migrating.execute("SELECT temp FROM added").fetchall() == [(2,)]
@@ -147,11 +156,15 @@ def test_a_migration_may_use_a_temporary_table_that_it_drops_again(migrating):
     [
         ("INSERT INTO added SELECT pageno FROM dbstat", "dbstat differs between nodes"),
         ("UPDATE added SET a = (SELECT file FROM pragma_database_list)", "pragma_database_list differs between"),
+        ("INSERT INTO added SELECT * FROM files", "pragma_database_list differs between"),
+        ("CREATE TABLE copied AS SELECT * FROM files", "pragma_database_list differs between"),
         ("INSERT INTO sqlite_stat1 SELECT 'line', NULL, a FROM added", "sqlite_stat1 is SQLite's own table"),
         ("INSERT INTO added VALUES (fts5_locale('de', 'text'))", "fts5_locale.. differs between nodes"),
     ],
 )
 def test_a_new_table_lets_no_write_pass_that_differs_between_nodes(migrating, sql, why):
+    migrating.execute("CREATE VIEW files AS SELECT file FROM pragma_database_list")
+    migrating.execute("CREATE VIRTUAL TABLE found USING fts5(text, locale=1)")
     with pytest.raises(NotSupportedError, match=why):
         migrating.execute(sql)
 
@@ -159,5 +172,27 @@ def test_a_new_table_lets_no_write_pass_that_differs_between_nodes(migrating, sq
 def test_a_migration_may_fill_its_new_search_index_with_a_locale(migrating):
     migrating.execute("CREATE VIRTUAL TABLE found USING fts5(text, locale=1)")
     migrating.execute("INSERT INTO found SELECT fts5_locale('de', 'Haus ' || a) FROM added")
+    migrating.execute("CREATE TRIGGER g INSERT ON added BEGIN INSERT INTO found SELECT fts5_locale('de', new.a); END")
     migrating.execute("COMMIT")
-    assert migrating.execute("SELECT count(*) FROM found('haus')").fetchall() == [(2,)]
+    migrating.execute("INSERT INTO added VALUES ('Haus')")
+    assert migrating.execute("SELECT count(*) FROM found('haus')").fetchall() == [(3,)]
+
+
+def test_a_word_is_not_mistaken_for_a_table_that_differs_between_nodes(migrating):
+    migrating.execute("CREATE VIEW size AS SELECT page_count FROM pragma_page_count")
+    migrating.execute("ALTER TABLE added RENAME a TO dbstat")
+    migrating.execute("UPDATE added SET dbstat = 'pragma_optimize'")
+    migrating.execute("COMMIT")
+    assert migrating.execute("SELECT DISTINCT dbstat FROM added, size").fetchall() == [("pragma_optimize",)]
+
+
+@pytest.mark.parametrize("begin", ["", "BEGIN"])
+@pytest.mark.parametrize("read_committed", [False, True])
+def test_a_trigger_stores_no_value_that_differs_between_nodes(site, read_committed, begin):
+    db = site.connect()
+    db.read_committed = read_committed
+    db.executescript(f"""CREATE TABLE added (a); BEGIN; INSERT INTO added VALUES (1); COMMIT;
+        CREATE TRIGGER g AFTER INSERT ON added
+        BEGIN UPDATE added SET a = (SELECT file FROM pragma_database_list); END; {begin}""")
+    with pytest.raises(NotSupportedError, match="pragma_database_list differs between nodes"):
+        db.execute("INSERT INTO added VALUES (1)")
