@@ -94,7 +94,8 @@ class Meter:
         return function(), replace(self._work)
 
     def _note(self, event: dict[str, Any]) -> None:
-        self._work.steps += event["stmt_status"]["SQLITE_STMTSTATUS_VM_STEP"]
+        if not event["sql"].startswith("INSERT"):  # no case inserts, but a transaction that idled repeats its writes
+            self._work.steps += event["stmt_status"]["SQLITE_STMTSTATUS_VM_STEP"]
 
 
 @dataclass
