@@ -202,7 +202,11 @@ class Postgresql(Database):
             if not waits[name] and name not in sent_back
             if any(
                 may_be_passed(
-                    self.reports[name].sql, self.reports[other].sql, self.imitations, first=other == left[0]
+                    self.reports[name].sql,
+                    self.reports[other].sql,
+                    self.imitations,
+                    first=other == left[0],
+                    has_locks=self.reports[other].in_transaction,
                 )
                 for other in left
                 if name in waits[other]

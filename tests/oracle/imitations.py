@@ -86,13 +86,13 @@ def awaits_parents(sql: str) -> bool:
     return sql.startswith(("COMMIT", 'INSERT INTO "oracle_line" '))
 
 
-def may_be_passed(sql: str, later: str, imitations: Collection[Imitation], *, first: bool) -> bool:
+def may_be_passed(sql: str, later: str, imitations: Collection[Imitation], *, first: bool, has_locks: bool) -> bool:
     """Return whether a ``later`` waiter may get a row before this statement, which PostgreSQL's queue would prevent.
 
-    ``first`` means that the later waiter is to win the race.
+    ``first`` means that the later waiter is to win the race, and ``has_locks`` that it may have other locks.
     """
     if locks_a_table(sql):
-        return Imitation.TABLE_WAITER_IS_PASSED in imitations and (first or not locks_a_table(later))
+        return Imitation.TABLE_WAITER_IS_PASSED in imitations and (first or (has_locks and not locks_a_table(later)))
     is_passed = Imitation.COMMIT_PASSES in imitations and awaits_parents(later) and waits_for_found_rows(sql)
     return first and (is_passed or (Imitation.LOSES_ITS_PLACE in imitations and fills_a_limit(sql)))
 
