@@ -22,7 +22,7 @@ from .. import forking
 from ..determinism.connections import SQLiteConnection
 from ..determinism.functions import COUNTING
 from ..tables import PREFIX
-from ..text import DML, MAX_CACHED_LENGTH, Token, comments, has_keyword, quoted, renamed, tokens, traits
+from ..text import DML, MAX_CACHED_LENGTH, Token, comments, has_keyword, is_blank, quoted, renamed, tokens, traits
 from . import pragmas
 from .definitions import check_definition
 from .pragmas import Rule
@@ -454,7 +454,7 @@ def _prepare_once(connection: apsw.Connection, sql: str) -> _Prepared:
     finally:
         connection.authorizer = previous
         cursor.close(True)
-    if traits(tail).verb:
+    if not is_blank(tail):
         raise ProgrammingError(_STACKED)
     if found.altered:  # A rename also rewrites temporary triggers that mention the table. Only its own schema counts.
         found.schemas = found.written = found.altered
