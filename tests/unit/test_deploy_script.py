@@ -21,7 +21,8 @@ PROGRAMS = {
     "rsync": f'mkdir -p "$ROOT/{NEW}/var/lib/shop-deploy/shared"',
     "python3": 'shift 5; echo "$*" >>"$ROOT/calls"; echo same new',
     "systemctl": f"[ $HOST = {OLD} ]",
-    "shop-manage": 'echo "$*" >>"$ROOT/calls"; cat "$ROOT/status"',
+    "shop-manage": """echo "$*" >>"$ROOT/calls"; cat "$ROOT/status"
+        case $* in *--wait*) rm -f "$ROOT/election" ;; esac; [ ! -e "$ROOT/election" ]""",
 }
 
 
@@ -44,6 +45,11 @@ def add_machine(root: Path, *, role: str = "newcomer", release: str = "") -> lis
 @pytest.mark.parametrize(("role", "flag"), [("learner", " --learner"), ("newcomer", ""), ("follower", "")])
 def test_a_read_replica_stays_one(tmp_path: Path, role: str, flag: str) -> None:
     assert f"raft add {NEW}:7100{flag}" in add_machine(tmp_path, role=role)
+
+
+def test_a_machine_is_added_after_an_election_that_is_under_way(tmp_path: Path) -> None:
+    (tmp_path / "election").touch()
+    assert f"raft add {NEW}:7100" in add_machine(tmp_path)
 
 
 def test_the_release_of_a_machine_without_a_node_outdates_no_member(tmp_path: Path) -> None:

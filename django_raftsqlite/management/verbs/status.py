@@ -51,7 +51,7 @@ def add(verbs: Verbs) -> None:
         type=float,
         metavar="SECONDS",
         help="wait until the node is ready, has joined its cluster, and has applied everything that is committed; "
-        "exit status 1 if that takes longer",
+        "exit status 1 if that takes longer. A following cluster that has never begun is skipped after 10 s",
     )
     parser.add_argument("--watch", action="store_true", help="show it again every second, until Ctrl-C")
     parser.add_argument("--details", action="store_true", help="show the details of healthy clusters, too")
@@ -61,38 +61,44 @@ def add(verbs: Verbs) -> None:
 def run(context: Context) -> None:
     """Show the status. The exit status is 1 if the cluster, or one that follows it, has no reachable leader."""
     context.check_database()  # waiting does not help against a wrong alias
-    if context.options["wait"] is not None:
-        deadline = monotonic() + context.options["wait"]
+    deadline = monotonic() + (context.options["wait"] or 0)
+    while context.options["wait"] is not None:
         for group in context.groups():
             if group is context or not group.is_idle():
                 _wait(group, deadline, excused=group is not context)
+        if context.options["watch"] or monotonic() >= deadline:
+            break
+        with suppress(CommandError):  # meanwhile, an election may have begun, or the host may have changed
+            if _show(context, only_if_writable=True):
+                return
+        time.sleep(WAIT_POLL_SECONDS)
     if context.options["watch"]:
         _watch(context)
     elif not _show(context):
         sys.exit(1)
 
 
-def _show(context: Context) -> bool:
+def _show(context: Context, *, only_if_writable: bool = False) -> bool:
     """Show the cluster and its followers, below a verdict on all. Return whether those shown can write."""
-    own = context.status()
+    own, machine = context.status(), with_followers(context.alias)
     as_json = context.options["format"] == "json"
-    machine = with_followers(context.alias)
-    groups: dict[str, NodeStatus | str] = {}
-    for alias in machine if as_json else aliases():
-        status = own if alias == context.alias else _status_of_other(context.of(alias))
-        if status is not None:
-            groups[alias] = status
+    asked = machine if as_json else aliases()
+    found = {alias: own if alias == context.alias else _status_of_other(context.of(alias)) for alias in asked}
+    groups = {alias: status for alias, status in found.items() if status is not None}
     followers = {alias: groups[alias] for alias in machine[1:] if alias in groups}
+    writable = has_leader(own) and all(
+        not isinstance(each, str) and (has_leader(each) or awaits_founders(alias, each))
+        for alias, each in followers.items()
+    )
+    if only_if_writable and not writable:
+        return False
     if as_json:
         told = {alias: {"error": each} if isinstance(each, str) else each for alias, each in followers.items()}
         more = {"followers": told, "change_followers": read_consumers(context.alias, own)}
         context.write(json.dumps({**own, **{key: each for key, each in more.items() if each}}, indent=2))
     else:
         context.write(_text(context, groups, machine))
-    return has_leader(own) and all(
-        not isinstance(each, str) and (has_leader(each) or awaits_founders(alias, each))
-        for alias, each in followers.items()
-    )
+    return writable
 
 
 def _text(context: Context, groups: Mapping[str, NodeStatus | str], machine: Sequence[str]) -> str:
@@ -105,14 +111,13 @@ def _text(context: Context, groups: Mapping[str, NodeStatus | str], machine: Seq
     verdict = judge(groups, known=known)
     detailed = [alias for alias in machine if alias in running and (asked or verdict.findings[alias])]
     brief = {} if asked else {alias: each for alias, each in running.items() if alias not in detailed}
-    overview = [render_overview(brief, time.time())] if brief else []
-    lags = [
+    lags = "\n".join(
         f'The consumer "{name}" of {alias} is {each["lag"]:,} changes behind'
         + ("." if each["running"] else ", and does not run.")
         for alias, status in running.items()
         for name, each in read_consumers(alias, status).items()
-    ]
-    overview += ["\n".join(lags)] if lags else []
+    )
+    overview = filter(None, [render_overview(brief, time.time()) if brief else "", lags])
     return "\n\n".join([render_verdict(verdict), *overview, *(render(alias, running[alias]) for alias in detailed)])
 
 
@@ -146,8 +151,7 @@ def _wait(context: Context, deadline: float, *, excused: bool) -> None:
                 status = node.status()
                 if excused and awaits_founders(context.alias, status) and monotonic() >= founded:
                     return
-                found = obstacles(status, Demands(sync=True, joined=True))
-                if not found:
+                if not (found := obstacles(status, Demands(sync=True, joined=True))):
                     node.read_barrier(timeout=min(max(deadline - monotonic(), 1.0), BARRIER_SECONDS))
                     return
             missing = _explain(found[0], status)
@@ -161,7 +165,7 @@ def _wait(context: Context, deadline: float, *, excused: bool) -> None:
 
 def _explain(obstacle: Obstacle, status: NodeStatus) -> str:
     """Return the details of an obstacle, which the public probes do not show."""
-    details = {
+    return {
         "failed": status["reason"],
         "suspect": status.get("suspect"),
         "stuck": status.get("stuck"),
@@ -169,8 +173,7 @@ def _explain(obstacle: Obstacle, status: NodeStatus) -> str:
         "no leader": status.get("problem") or "it cannot reach a leader",
         "catching up": f"it is catching up with its cluster, and is at log index {status['applied_index']}",
         "joining": "it has not been promoted to a voter yet",
-    }
-    return details.get(obstacle) or obstacle
+    }.get(obstacle) or obstacle
 
 
 def _unattended(alias: str, status: NodeStatus) -> Iterator[Finding]:
@@ -213,8 +216,5 @@ def _waiting_tasks(alias: str, status: NodeStatus) -> dict[str, int]:
     for queue, workers in tasks.running().values_list("queue_name", "worker_ids"):
         if workers and (workers[-1] in alive or not workers[-1].startswith(PREFIX)):
             waiting.pop(queue, None)
-    return {
-        queue: count
-        for queue, count in waiting.items()
-        if not tasks.filter(queue_name=queue, finished_at__gte=since).exists()
-    }
+    finished = tasks.filter(finished_at__gte=since)
+    return {queue: count for queue, count in waiting.items() if not finished.filter(queue_name=queue).exists()}

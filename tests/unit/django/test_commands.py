@@ -10,6 +10,7 @@ import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from io import StringIO
+from itertools import chain, count, repeat
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -426,6 +427,27 @@ def test_status_waits_until_the_node_has_what_was_committed(monkeypatch: Any) ->
     monkeypatch.setattr(context, "attach_node", lambda config: FakeNode({**STATUS, "ready": True, **next(seen)}))
     assert "127.0.0.1:7101" in shown("status", "--wait", "20")
     assert list(seen) == []
+
+
+def _ready_and_then(*later: dict[str, Any] | None, monkeypatch: Any) -> None:
+    """Let the node be ready at the first look, and then as told, the last for good. None: it has no host."""
+    ready = {**STATUS, "ready": True, "applied_index": 90}
+    nodes = [None if each is None else FakeNode({**ready, **each}) for each in ({}, *later)]
+    monkeypatch.setattr(context, "attach_node", Mock(side_effect=chain(nodes, repeat(nodes[-1]))))
+    monkeypatch.setattr(f"{VERBS}.status.WAIT_POLL_SECONDS", 0.01)
+
+
+@pytest.mark.parametrize("trouble", [{"leader": None}, {"leader_reachable": False}, None])
+def test_status_waits_again_if_the_node_loses_its_leader_or_host_after_the_wait(trouble: Any, monkeypatch) -> None:
+    _ready_and_then(trouble, trouble, {"term": 4}, monkeypatch=monkeypatch)
+    assert json.loads(shown("status", "--wait", "600", "--format", "json"))["term"] == 4
+
+
+def test_status_fails_at_the_deadline_if_a_node_that_was_ready_stays_without_a_leader(monkeypatch: Any) -> None:
+    _ready_and_then({"leader": None}, monkeypatch=monkeypatch)
+    monkeypatch.setattr(f"{VERBS}.status.monotonic", count().__next__)
+    with pytest.raises(CommandError, match="is not ready after 20 s: it cannot reach a leader"):
+        shown("status", "--wait", "20")
 
 
 @pytest.mark.parametrize(

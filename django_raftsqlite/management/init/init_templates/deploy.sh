@@ -147,8 +147,10 @@ role=member member=''
 if [ "$new" = " $all" ]; then
   role=first
 elif [ -n "$new" ]; then
-  for host in $all; do
-    if on "$host" {{name}}-manage raft status --format=json >"$work/status.json" 2>/dev/null; then member=$host; break; fi
+  for wait in '' --wait=10; do  # an election may be under way
+    for host in $all; do
+      if on "$host" {{name}}-manage raft status $wait --format=json >"$work/status.json" 2>/dev/null; then member=$host; break 2; fi
+    done
   done
   [ -n "$member" ] || die "there is no leader to admit$new. Start the other machines, or name none for a new site."
   for host in $new; do
