@@ -405,8 +405,11 @@ def test_a_newer_file_over_that_of_a_killed_node_never_meets_its_wal(config: Nod
     def written_back() -> bool:
         shutil.copyfile(config.name, copy)
         with closing(sqlite3.connect(f"{copy.as_uri()}?immutable=1", uri=True)) as connection:
-            tables = connection.execute("SELECT count(*) FROM sqlite_schema WHERE name = 't'").fetchone()
-            return tables == (1,) and len(connection.execute(ALL).fetchall()) == 2
+            try:
+                whole = connection.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+                return whole and len(connection.execute(ALL).fetchall()) == 2
+            except sqlite3.DatabaseError:  # copied before the checkpoint, or in the middle of it
+                return False
 
     eventually(written_back, "all is in the file")
     node.close()
