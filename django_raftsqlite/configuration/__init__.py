@@ -17,7 +17,7 @@ from django.db import connections
 
 from ..common.encryption import NO_KEY
 from ..common.timing import BOOTSTRAP_DELAY_SECONDS
-from ..dbapi.freshness import Freshness, Level
+from ..dbapi.freshness import Freshness
 from ..node.api import NodeConfig
 from ..signals import Sender
 from . import sql, values
@@ -155,11 +155,10 @@ def _read_own(given: Given) -> Configuration:
     sql.check_skipped_migrations(given, compatibility)
     default_isolation = "read committed" if compatibility == "postgresql" else "serializable"
     read_committed = sql.read_isolation_level(given, default_isolation) == "read committed"
-    default_level: Level = "current" if compatibility == "postgresql" else "leader" if read_committed else "local"
     reports_slow = given.option("slow_statement") is not None
     return Configuration(
         node,
-        Freshness(sql.read_level(given, default_level), max_staleness),
+        Freshness(sql.read_level(given), max_staleness),
         sql.read_transaction_mode(given) or ("CONCURRENT" if read_committed else None),
         sql.read_init_commands(given),
         tuple(secrets.files) if secrets else (),

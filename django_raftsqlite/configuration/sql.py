@@ -62,9 +62,9 @@ def read_isolation_level(given: Given, default: str) -> str:
     return given.choice("E007", "isolation_level", ISOLATION_LEVELS, advice, level) or default
 
 
-def read_level(given: Given, default: Level) -> Level:
+def read_level(given: Given) -> Level:
     """Return the read level outside of any ``with reads(...)``."""
-    return given.choice("E007", "reads", LEVELS, f"Write one of {listed(LEVELS)}.") or default
+    return given.choice("E007", "reads", LEVELS, f"Write one of {listed(LEVELS)}.") or "current"
 
 
 def read_transaction_mode(given: Given) -> str | None:
