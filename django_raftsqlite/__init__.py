@@ -15,8 +15,7 @@ The package has four parts. The modules in this folder are those that Django or 
   ``models``, ``operations``, ``schema`` (with ``migrating``) and ``validation`` (with ``checks``).
 - ``configuration`` reads the settings, ``web`` opens the nodes in a web server, and ``statistics`` runs ANALYZE.
 - ``postgresql`` gives PostgreSQL's answers, if the settings ask for them.
-- For applications: ``consistency``, ``errors``, ``middleware``, ``retrying``, ``signals``, ``tokens`` and
-  ``transactions``.
+- For applications: ``consistency``, ``errors``, ``middleware``, ``retrying``, ``signals`` and ``tokens``.
 
 **The services** are optional, and reach the core only through ``gateway``.
 
@@ -36,6 +35,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from .common import logs as _logs  # noqa: F401 - before any module has a logger
+from .common import removed as _removed
 
 if TYPE_CHECKING:
     from .consistency import reads
@@ -52,7 +52,6 @@ if TYPE_CHECKING:
     from .retrying import retry
     from .status import node_status
     from .tokens import session_token
-    from .transactions import concurrent
 
 __version__ = "0.10.0"
 
@@ -66,7 +65,6 @@ __all__ = [
     "Unavailable",
     "WriteAborted",
     "__version__",
-    "concurrent",
     "node_status",
     "reads",
     "retry",
@@ -75,7 +73,6 @@ __all__ = [
 
 _HOME = {
     **{name: "errors" for name in __all__ if name[0].isupper()},
-    "concurrent": "transactions",
     "node_status": "status",
     "reads": "consistency",
     "retry": "retrying",
@@ -85,6 +82,8 @@ _HOME = {
 
 def _import_name(name: str) -> Any:
     # Imported on first use: the layers below live in this package too, and must not import Django.
+    if name == "concurrent":  # `from ... import` would replace the message of an AttributeError
+        raise ImportError(_removed.instead_of_concurrent("concurrent()", "Use django.db.transaction.atomic()"))
     if name not in _HOME:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     value = getattr(import_module(f".{_HOME[name]}", __name__), name)

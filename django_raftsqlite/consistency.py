@@ -8,21 +8,16 @@ from contextvars import ContextVar
 from types import MappingProxyType
 from typing import Any, NamedTuple, overload
 
-from django.core.signals import request_finished, request_started
 from django.utils.connection import ConnectionDoesNotExist
 
 from .common.decorators import F, wrapped
+from .common.removed import INSTEAD_OF_REQUEST
 from .common.wording import listed
-from .dbapi.freshness import LEVELS, LOCAL, Freshness, Level, SeenState, begin_request, end_request
+from .dbapi.freshness import LEVELS, LOCAL, Freshness, Level, SeenState
 from .node.api import NodeConfig
 from .retrying import note_commit
 
 __all__ = ["LEVELS", "AliasUsage", "UserSession", "before_read", "reads", "used_databases", "user_session"]
-
-
-# Under ASGI too, Django calls synchronous receivers on the thread that runs the request's queries.
-request_started.connect(begin_request)
-request_finished.connect(end_request)
 
 
 class _Setting(NamedTuple):
@@ -50,7 +45,8 @@ class reads:
     ``"bounded"`` takes ``max_staleness`` (seconds), and also waits for the request's token.
 
     ``using`` names one alias; None means all of them, or those that the token covers. The innermost block wins. A
-    transaction keeps the level it began with. Threads may share one instance.
+    transaction keeps the level it began with. Threads may share one instance. Sessions in the cache follow only a
+    block whose ``using`` names the cache's database.
 
     Raises ValueError for wrong arguments or a token that this project has not signed, and ConnectionDoesNotExist for
     an unknown alias. A query raises Unavailable if the node cannot catch up within ``OPTIONS["timeout"]``.
@@ -74,6 +70,8 @@ class reads:
     ) -> None:
         if level is None and session is not None:
             level = "session"
+        if str(level) == "request":
+            raise ValueError(f"reads({level!r}): {INSTEAD_OF_REQUEST}")
         if level not in LEVELS:
             raise ValueError(f"reads({level!r}): there is no such level; write one of {listed(LEVELS)}.")
         if max_staleness is not None:
@@ -199,8 +197,8 @@ def user_session() -> UserSession | None:
 used_databases: dict[str, NodeConfig] = {}
 """The aliases that this process has read or written, with their nodes."""
 
-before_read: list[Callable[[str, bool], None]] = []
-"""Functions that are called before each read, with its alias and whether its level lets the read wait."""
+before_read: list[Callable[[str, Level], None]] = []
+"""Functions that are called before each read, with its alias and its level."""
 
 
 class AliasUsage:
@@ -212,17 +210,26 @@ class AliasUsage:
         self._node = node
         self._max_staleness = default.max_staleness
 
-    def freshness(self) -> Freshness:
-        """Return the freshness that a read requires in the current context."""
-        alias, session, frame = self._alias, _session.get(), _current.get()
+    def level(self, *, by_name: bool = False) -> Level:
+        """Return the read level in the current context. With ``by_name``, only blocks that name the alias count."""
+        setting = self._setting(by_name)
+        return self._default.level if setting is None else setting.level
+
+    def _setting(self, by_name: bool) -> _Setting | None:
+        frame = _current.get()
+        if frame is None:
+            return None
+        return frame.settings.get(self._alias) or (None if by_name else frame.settings.get(None))
+
+    def freshness(self, *, by_name: bool = False) -> Freshness:
+        """Return the freshness that a read requires in the current context. :meth:`level` explains ``by_name``."""
+        alias, session, setting = self._alias, _session.get(), self._setting(by_name)
         if session is not None:
             session.used.setdefault(alias, self._node)
-        setting = None if frame is None else frame.settings.get(alias) or frame.settings.get(None)
-        local = setting is not None and setting.level == "local"
         used_databases[alias] = self._node
         for prepare in before_read:
-            prepare(alias, not local)
-        if local:
+            prepare(alias, self._default.level if setting is None else setting.level)
+        if setting is not None and setting.level == "local":
             return LOCAL
         given = setting.seen if setting is not None and setting.seen is not None else session and session.seen
         seen = given.get(alias) if given else None

@@ -9,7 +9,8 @@ import warnings
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from functools import wraps
+from typing import Any, TypeVar, cast
 
 from asgiref.sync import sync_to_async
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
@@ -17,7 +18,8 @@ from django.db.transaction import TransactionManagementError
 
 from .common.decorators import F, wrapped
 from .common.interruptions import Event
-from .gateway import MAX_LEASE_MS, MAX_NAME_LENGTH, expire_barriers, gateway, locks
+from .common.removed import instead_of_concurrent
+from .gateway import MAX_LEASE_MS, MAX_NAME_LENGTH, gateway, locks
 from .gateway.connections import (
     check_at_commit,
     fenced,
@@ -28,7 +30,6 @@ from .gateway.connections import (
     lease_claim,
     take_kept,
 )
-from .transactions import concurrent as concurrent_atomic
 
 __all__ = ["SHORTEST_LEASE", "Held", "lock"]
 
@@ -36,6 +37,16 @@ T = TypeVar("T")
 
 SHORTEST_LEASE = 2.0
 """The shortest lease in seconds. A shorter one could expire between two log entries."""
+
+
+def _refusing_concurrent(method: F) -> F:
+    @wraps(method)
+    def checked(*args: Any, **kwargs: Any) -> Any:
+        if "concurrent" in kwargs:
+            raise TypeError(instead_of_concurrent("held.atomic(concurrent=...)", "Delete the argument"))
+        return method(*args, **kwargs)
+
+    return cast("F", checked)
 
 
 class Held:
@@ -61,21 +72,20 @@ class Held:
         with connections[self._using].wrap_database_errors:
             self._held.check()
 
+    @_refusing_concurrent
     @contextmanager
-    def atomic(self, *, concurrent: bool = False) -> Iterator[None]:
+    def atomic(self) -> Iterator[None]:
         """Return a ``transaction.atomic(durable=True)`` that commits only if the lock is still held.
 
         Otherwise the block rolls back and raises LockLost, and no ``on_commit()`` hook runs. The writes of those
-        hooks and the writes that the block queues need the lock, too. With ``concurrent``, the transaction
-        lets other writers pass while it waits, as in :func:`~django_raftsqlite.concurrent`.
+        hooks and the writes that the block queues need the lock, too.
 
         The lock is released only after the queued writes. It does not protect the cache, the channel layer or other
         databases. A block that wrote nothing asks the leader, and may raise Unavailable. In a ``TestCase``, nothing
         commits, so a lost lock is not detected.
         """
         connection = connections[self._using]
-        atomic = concurrent_atomic if concurrent else transaction.atomic
-        with fenced(connection, self._held), atomic(using=self._using, durable=True):
+        with fenced(connection, self._held), transaction.atomic(using=self._using, durable=True):
             check_at_commit(connection, self._held)
             yield
 
@@ -210,7 +220,6 @@ class lock:
             return node.lock(self.name, lease=self.lease, wait=self.wait, claim=claim, given_up=given_up)
 
     def _hold(self, held: locks.Held) -> Held:
-        expire_barriers()  # The previous holder may have written to other databases, too.
         self._held = held
         return Held(held, self.using)
 

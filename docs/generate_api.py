@@ -29,8 +29,7 @@ SECTIONS = [
     (
         "Transactions and reads",
         "See [transactions](transactions.md) and [reads](reads.md).",
-        "concurrent retry dbapi.Connection.keep_turn reads session_token "
-        "middleware.SessionConsistencyMiddleware:unavailable",
+        "retry dbapi.Connection.keep_turn reads session_token middleware.SessionConsistencyMiddleware:unavailable",
     ),
     (
         "Exceptions",

@@ -10,7 +10,7 @@ from typing import assert_type
 from django.db import OperationalError
 from django.db.models import Model
 
-from django_raftsqlite import LockLost, Unavailable, concurrent, node_status, reads, retry, session_token
+from django_raftsqlite import LockLost, Unavailable, node_status, reads, retry, session_token
 from django_raftsqlite.changes import follow
 from django_raftsqlite.keys import Entry, Namespace
 from django_raftsqlite.locks import Held, lock
@@ -19,14 +19,8 @@ from django_raftsqlite.locks import Held, lock
 @retry(attempts=3, on=(Unavailable, LockLost))
 @lock("stock")
 @reads("leader")
-@concurrent
 def sell(product: int) -> str:
     return str(product)
-
-
-@concurrent(durable=True)
-def refund(order: int) -> bool:
-    return bool(order)
 
 
 @retry()
@@ -38,7 +32,6 @@ async def count(product: int) -> int:
 
 async def decorators_keep_the_signature() -> None:
     assert_type(sell(1), str)
-    assert_type(refund(1), bool)
     assert_type(await count(1), int)
     sell("one")  # type: ignore[arg-type]
     await count()  # type: ignore[call-arg]

@@ -18,7 +18,7 @@ from django.db import connection, transaction
 from ledger.models import Account, Event
 from ledger.services import transfer
 
-from django_raftsqlite import batches, concurrent, reads
+from django_raftsqlite import batches, reads
 from django_raftsqlite.keys import Namespace
 from django_raftsqlite.locks import lock
 from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
@@ -73,10 +73,6 @@ def operation(name: str, client: int) -> Operation:
     def batch() -> None:
         batches.execute([("UPDATE ledger_account SET balance = balance - 1 WHERE id = %s", [mine.pk])] * 2)
 
-    def move_concurrently() -> None:
-        with concurrent():
-            move()
-
     def locked() -> None:
         with lock("measured") as held, held.atomic():
             create()
@@ -93,7 +89,6 @@ def operation(name: str, client: int) -> Operation:
         "page": page,
         "batch": batch,
         "key": lambda: Namespace("measured").set("key", 1),
-        "concurrent": move_concurrently,
         "locked": locked,
         "newest": get_newest,
     }

@@ -49,7 +49,6 @@ CASES = [
     Case("atomic() just after atomic() on the same node", "transfer", "transfer"),
     Case("atomic() 1.5 s after atomic() on the same node", "transfer", "transfer", pause=PAUSE_SECONDS),
     Case("atomic() just after atomic() on another follower", "transfer", "transfer", elsewhere=True),
-    Case("concurrent() after create()", "concurrent"),
     Case("lock() with held.atomic()", "locked"),
     Case('a read at the level "leader"', "newest"),
 ]

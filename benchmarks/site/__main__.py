@@ -42,8 +42,8 @@ from .visitors import MIXES, REAL_MIXES
 CONTENDERS = (POSTGRESQL, DQLITE, *OPTIONS)
 MAIN = (POSTGRESQL, POSTGRESQL_SETUP, SQLITE_SETUP)
 RACES = {
-    ("browse", "shop", "rush", "alone"): (*MAIN, "local", "request", "leader"),
-    ("waiting", "locked"): (POSTGRESQL, POSTGRESQL_SETUP, "local", "concurrent", "read-committed"),
+    ("browse", "shop", "rush", "alone"): (*MAIN, "local", "leader"),
+    ("waiting", "locked"): (POSTGRESQL, POSTGRESQL_SETUP, "local", "read-committed"),
     ("cores-12", "cores-48"): (POSTGRESQL, POSTGRESQL_SETUP),
     tuple(REAL_MIXES): MAIN,
 }

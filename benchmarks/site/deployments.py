@@ -34,13 +34,10 @@ POSTGRESQL_SETUP, SQLITE_SETUP = "postgresql-setup", "sqlite-setup"
 OPTIONS: dict[str, dict[str, str]] = {
     POSTGRESQL_SETUP: setups.POSTGRESQL,
     SQLITE_SETUP: setups.SQLITE,
-    "local": setups.BARE,
-    "request": {"reads": "request"},
+    "local": {"reads": "local"},
     "leader": {"reads": "leader"},
     "immediate": {"transaction_mode": "IMMEDIATE"},
-    "concurrent": {"transaction_mode": "CONCURRENT"},
     "read-committed": {"isolation_level": "read committed"},
-    "read-committed+request": {"isolation_level": "read committed", "reads": "request"},
 }
 """The contenders that use this backend, with their options."""
 LARGE = ", large"

@@ -159,7 +159,7 @@ def _read_own(given: Given) -> Configuration:
     return Configuration(
         node,
         Freshness(sql.read_level(given), max_staleness),
-        sql.read_transaction_mode(given) or ("CONCURRENT" if read_committed else None),
+        sql.read_transaction_mode(given),
         sql.read_init_commands(given),
         tuple(secrets.files) if secrets else (),
         slow_statement=values.read_seconds(given, "slow_statement") if reports_slow else None,

@@ -8,6 +8,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.sqlite3._functions import register  # type: ignore[import-untyped]
 from django.utils.module_loading import import_string
 
+from ..common.removed import INSTEAD_OF_REQUEST, instead_of_concurrent
 from ..common.wording import kind, listed
 from ..dbapi.freshness import LEVELS, Level
 from ..postgresql import functions as postgresql_functions
@@ -15,7 +16,7 @@ from ..postgresql.functions import everyday
 from ..sqlite.determinism.functions import FunctionRegistry, Registrar
 from .given import Given
 
-TRANSACTION_MODES = ("DEFERRED", "IMMEDIATE", "EXCLUSIVE", "CONCURRENT")
+TRANSACTION_MODES = ("DEFERRED", "IMMEDIATE", "EXCLUSIVE")
 ISOLATION_LEVELS = ("serializable", "read committed")
 COMPATIBILITIES = ("sqlite", "postgresql")
 
@@ -64,12 +65,19 @@ def read_isolation_level(given: Given, default: str) -> str:
 
 def read_level(given: Given) -> Level:
     """Return the read level outside of any ``with reads(...)``."""
+    if given.option("reads") == "request":
+        given.problem("E007", "reads", "is 'request'.", INSTEAD_OF_REQUEST)
+        return "current"
     return given.choice("E007", "reads", LEVELS, f"Write one of {listed(LEVELS)}.") or "current"
 
 
 def read_transaction_mode(given: Given) -> str | None:
     """Return the word after BEGIN; None for none."""
     word = str(given.option("transaction_mode")).upper()
+    if word == "CONCURRENT":
+        advice = instead_of_concurrent("That mode", "Delete the option")
+        given.problem("E007", "transaction_mode", f"is {given.option('transaction_mode')!r}.", advice)
+        return None
     advice = f"Write one of {listed(TRANSACTION_MODES)}, or None."
     return given.choice("E007", "transaction_mode", TRANSACTION_MODES, advice, word)
 

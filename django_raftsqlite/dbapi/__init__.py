@@ -50,7 +50,7 @@ from ..exceptions import (
 from ..node.api import Node, NodeConfig
 from .connection import Connection
 from .cursor import Cursor
-from .freshness import Freshness
+from .freshness import CURRENT, Freshness
 from .types import (
     BINARY,
     DATETIME,
@@ -99,8 +99,8 @@ def connect(
 
     If ``config`` is a path, the database is a cluster of one node. If ``node`` is given, use that node instead of
     opening one. ``timeout`` (seconds) defaults to the timeout in ``config``. See :class:`Connection` for ``reads``,
-    ``transaction_mode``, ``isolation_level``, ``committed`` and ``slow_statement``. Raise OperationalError if the
-    node cannot be opened.
+    ``transaction_mode``, ``isolation_level``, ``committed`` and ``slow_statement``. Without ``reads``, every read is
+    current. Raise OperationalError if the node cannot be opened.
     """
     if not isinstance(config, NodeConfig):
         config = NodeConfig(name=Path(config), address="localhost", peers=("localhost",))
@@ -112,7 +112,7 @@ def connect(
     return Connection(
         opened,
         timeout=config.timeout if timeout is None else timeout,
-        reads=reads,
+        reads=reads or (lambda: CURRENT),
         transaction_mode=transaction_mode,
         isolation_level=isolation_level,
         committed=committed,

@@ -9,6 +9,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, TypeVar
 
+from ..common.removed import instead_of_concurrent
 from ..exceptions import NotSupportedError, OperationalError, ProgrammingError
 from ..node.api import Node
 from ..sqlite import forking
@@ -40,6 +41,14 @@ def _after_fork() -> None:
 os.register_at_fork(after_in_child=_after_fork)
 
 
+def _check_transaction_mode(mode: str | None) -> None:
+    word = (mode or "").upper()
+    if word == "CONCURRENT":
+        raise ValueError(instead_of_concurrent('transaction_mode="CONCURRENT"', "Delete the argument"))
+    if word not in _ISOLATION_LEVELS:
+        raise ValueError(f"transaction_mode is {mode!r}. Write 'DEFERRED', 'IMMEDIATE', 'EXCLUSIVE' or None.")
+
+
 class Connection:
     """A connection to the database of one node.
 
@@ -69,6 +78,7 @@ class Connection:
         slow_statement: float | None = None,
         patient: bool = True,
     ) -> None:
+        _check_transaction_mode(transaction_mode)
         self.node = node
         self.row_factory: Callable[[Cursor, tuple[Any, ...]], Any] | None = None
         self._readers = Readers(node.readers)
@@ -239,7 +249,7 @@ class Connection:
             self._executor.keep_turn()
 
     def keep_turn_while(self, condition: Callable[[], bool]) -> None:
-        """Keep concurrent transactions from yielding for other writers whenever ``condition()`` is true.
+        """Keep transactions from yielding for other writers whenever ``condition()`` is true.
 
         ``condition`` is called from another thread.
         """

@@ -49,7 +49,7 @@ from .serializable import SerializableTransaction
 from .transaction import Transaction, read_from_file
 from .types import adapt_all
 from .waiting.deadline import Deadline, Limits, wait_for_write_lock
-from .waiting.modes import POLICIES, Mode, Policy
+from .waiting.modes import POLICIES, Mode, Policy, under_write_lock
 from .waiting.warning import WARN_AFTER_SECONDS, caller, warn_if_others_waited
 
 _T = TypeVar("_T")
@@ -666,14 +666,14 @@ class Executor:
         if immediate and not (self.read_committed and self.relaxes_immediate and self._has_lock_manager()):
             return Mode.IMMEDIATE
         if not self.read_committed:
-            return Mode.CONCURRENT if word == "CONCURRENT" else Mode.DEFERRED
+            return Mode.DEFERRED
         return Mode.RELAXED_IMMEDIATE if immediate else Mode.READ_COMMITTED
 
     def _new(self, policy: Policy, deadline: Deadline, **options: Any) -> Transaction:
         shared, options = (self._node, self._readers, deadline), {"policy": policy, "fences": self.fences, **options}
         if policy.checks_reads:
             return SerializableTransaction(*shared, must_stay=self.must_stay, patient=self._patient, **options)
-        return ReadCommittedTransaction(*shared, freshen=partial(self._freshen, locks=True), **options)
+        return ReadCommittedTransaction(*shared, freshen=self._freshen, **options)
 
     def _open(self, mode: Mode, deadline: Deadline, **options: Any) -> Transaction:
         transaction = self._new(POLICIES[mode], deadline, **options)
@@ -687,7 +687,7 @@ class Executor:
             return transaction
         has_lock_manager = self._has_lock_manager()
         if self.must_stay() or not has_lock_manager:
-            transaction = self._serialize(POLICIES[Mode.CONCURRENT]._replace(locks_rows=has_lock_manager))
+            transaction = self._serialize(under_write_lock(locks_rows=has_lock_manager))
             transaction.lock()
         return transaction
 
@@ -784,8 +784,8 @@ class Executor:
                     raise
         return adapt_all(parameters) or None
 
-    def _freshen(self, *, locks: bool = False, barrier: bool = True) -> bool:
-        """Wait for the read level. A statement that ``locks`` or writes must find every acknowledged row.
+    def _freshen(self, *, barrier: bool = True) -> bool:
+        """Wait for the read level. A transaction that locks rows must find every acknowledged row.
 
         Return whether the node lags behind that level, as it may without a ``barrier``.
         """
@@ -798,7 +798,7 @@ class Executor:
             elif is_current:  # no member's visible index covers what the session showed
                 freshness = freshness._replace(level="leader")
         takes_locks = self.transaction is not None and self.transaction.policy.locks_rows
-        if takes_locks and freshness.level != "current" and (locks or freshness.level != "request"):
+        if takes_locks and freshness.level != "current":
             freshness = freshness._replace(level="leader")  # no later check would notice a stale read
         if freshness.level == "current" and not barrier:
             return self._node.await_current(timeout=self.timeout, may_lag=True)

@@ -12,11 +12,9 @@ from ..node.api import Node
 from ..sqlite.tables import read_base
 from .reading import Readers
 
-Level = Literal["local", "session", "bounded", "request", "current", "leader"]
+Level = Literal["local", "session", "bounded", "current", "leader"]
 LEVELS: tuple[Level, ...] = get_args(Level)
 MIN_WAIT_SECONDS = 0.05
-REUSE_SECONDS = 0.05
-"""The time for which a request reuses the leader's answer, so that a view that polls or waits sees newer writes."""
 
 
 class SeenState:
@@ -48,8 +46,7 @@ class Freshness(NamedTuple):
         "local" reads this node's state, regardless of lag. "bounded" includes everything committed more than
         ``max_staleness`` seconds ago. "leader" includes everything committed before the read (linearizable).
         "current" does so too, but relies on a read lease, and thus on the rates of clocks.
-        "request" includes everything committed before :func:`begin_request`, and equals "leader" outside of a
-        request. "session" requires only ``seen``.
+        "session" requires only ``seen``.
     ``seen``
         The oldest state that the read may use, at every level except "local".
     """
@@ -60,6 +57,7 @@ class Freshness(NamedTuple):
 
 
 LOCAL = Freshness("local")
+CURRENT = Freshness("current")
 
 
 class _Request(threading.local):
@@ -97,15 +95,6 @@ def expire_barriers() -> None:
     _Request.generation = object()
 
 
-def _pass_shared_barrier(node: Node, timeout: float) -> None:
-    barriers = {} if _request.barriers is None else _request.barriers
-    generation, database = _Request.generation, node.config.name
-    began_in, expires = barriers.get(database, (None, 0.0))
-    if began_in is not generation or monotonic() >= expires:
-        node.read_barrier(timeout=timeout)
-        barriers[database] = generation, monotonic() + REUSE_SECONDS
-
-
 def ensure(freshness: Freshness, node: Node, readers: Readers, timeout: float) -> None:
     """Wait until a new read would satisfy ``freshness``, for at most ``timeout`` seconds.
 
@@ -119,8 +108,6 @@ def ensure(freshness: Freshness, node: Node, readers: Readers, timeout: float) -
         node.await_current(timeout=timeout)
     elif level == "leader":
         node.read_barrier(timeout=timeout)
-    elif level == "request":
-        _pass_shared_barrier(node, timeout)
     elif level == "bounded":
         node.limit_staleness(max_staleness, timeout=timeout)
     if seen is None or seen.reached is not None:

@@ -496,7 +496,7 @@ class SerializableTransaction(Transaction):
                 return
             why = "the ids of its rows cannot be reserved"
         self.activity.stays_because = why
-        if self.lease.yields_soon or self.policy.locks_rows:
+        if self.policy.locks_rows:
             self.lock()
         else:
             self.lease.follow(self.policy.staying(), self.lease.timeouts)
@@ -516,8 +516,6 @@ class SerializableTransaction(Transaction):
     def _end_write_lock(self, session: WriteSession, pins: Pins, *, keeps_rows: bool) -> None:
         """Report the row locks if the transaction ``keeps_rows``, reserve the ids, and release the write lock."""
         self._ended_session = session
-        if self.lease.yields_soon:
-            self.lease.idle_longer()
         try:
             if keeps_rows:
                 with suppress(RowLocked):  # the revalidation waits for that row

@@ -28,7 +28,7 @@ from ..common import logs
 from ..common.clock import monotonic
 from ..consistency import reads
 from ..errors import LockLost, TransactionConflict, WriteAborted
-from ..gateway import NodeConfig, begin_request, close_nodes, end_request, gateway, installed_release, is_outdated
+from ..gateway import NodeConfig, close_nodes, gateway, installed_release, is_outdated
 from ..gateway.connections import in_own_transaction, serializable
 from ..gateway.keeper import Keeper
 from ..locks import Held
@@ -277,11 +277,9 @@ class Worker:
         task, result = stored.task, stored.task_result
         task_started.send(sender=type(task.get_backend()), task_result=result)
         context: list[Any] = [TaskContext(task_result=result)] if task.takes_context else []
-        begin_request()
         try:
             return normalize_json(_ending_children(lambda: task.call(*context, *result.args, **result.kwargs)))
         finally:
-            end_request()
             close_caches()  # as after a request: this task's misses must not affect the next one
             if left_open := [*filter(_is_in_transaction, connections.all(initialized_only=True))]:
                 for connection in left_open:

@@ -75,6 +75,6 @@ The remaining files come last, and assemble those parts:
 - ``process``: the node object that all connections of one process share.
 - ``exactly_once``: numbers and resends a process's requests, so that each is executed once.
 - ``fences``: the cluster-wide locks that must be held for any write of this process to be applied.
-- ``watcher``: notifies a concurrent transaction when it should give up the write lock.
+- ``watcher``: notifies an idle transaction when it should give up the write lock.
 - ``registry``: the open nodes of this process.
 """

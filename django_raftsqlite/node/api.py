@@ -235,11 +235,12 @@ class Yields(IntEnum):
 
     NEVER = 0
     LATE = 1
-    """When it has been idle for ``lease_timeout``."""
-    SOON = 2
-    """When it has been idle for milliseconds, at once or in all, and also for requests about cluster-wide locks."""
-    BUSY = 3
-    """After one such pause. Short pauses do not add up, since the transaction also yields between statements."""
+    """When it has been idle for ``lease_timeout``, at once or in all."""
+    BUSY = 3  # the number is sent to the host, which may run another release
+    """When it has been idle for milliseconds, and also for requests about cluster-wide locks.
+
+    Short pauses do not add up, since the transaction also yields between statements.
+    """
 
 
 class LockTimeouts(NamedTuple):

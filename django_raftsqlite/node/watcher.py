@@ -19,7 +19,7 @@ POLL_SECONDS = 0.5
 """The timeout of one long poll, which asks the host whether a transaction should yield."""
 
 DELAY_SECONDS = 0.1
-"""The age at which a transaction that is not concurrent is worth a poll."""
+"""The age at which a transaction that does not yield within milliseconds is worth a poll."""
 
 
 class WriteLockWatcher:

@@ -32,7 +32,7 @@ def attached(trio):
 def test_an_attached_transaction_yields_for_another_node_and_keeps_the_write_lock_once_it_locks(trio, attached):
     leader = trio.nodes[trio.leader()]
     with closing(dbapi.connect(attached.config, node=attached)) as connection:
-        connection.execute("BEGIN CONCURRENT")
+        connection.execute("BEGIN")
         assert connection.execute(CREATE, ("waits",)).fetchall() == [(1,)]
         assert write(leader, CREATE, "passes").rows == [(2,)]
         connection.execute("UPDATE t SET name = name")

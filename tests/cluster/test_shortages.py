@@ -227,7 +227,7 @@ def test_a_lock_is_renewed_again_after_a_shortage(trio):
     held.release()
 
 
-def test_concurrent_transactions_are_watched_again_after_a_shortage(trio, monkeypatch):
+def test_transactions_are_watched_again_after_a_shortage(trio, monkeypatch):
     watcher, called = trio.nodes[0].watcher, threading.Event()
     monkeypatch.setattr(trio.host(0), "next_to_yield", lambda *_, **__: "one")
     with without_threads():

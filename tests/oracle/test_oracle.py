@@ -87,6 +87,6 @@ def test_the_comparison_rejects_serializable_transactions(tmp_path: Path) -> Non
     """The seed begins with two UPDATEs of one row. A locking read would not do, since it waits in both modes."""
     with ExitStack() as stack:
         postgresql = Postgresql(stack)
-        cluster = ThreeNodes(stack, tmp_path, transaction_mode="CONCURRENT", reads="leader")
+        cluster = ThreeNodes(stack, tmp_path, reads="leader")
         with pytest.raises(Unexplained, match=r"PostgreSQL: .* WAITS"):
             compare(run_schedule(cluster, 22), postgresql, 22)

@@ -20,7 +20,6 @@ from django_raftsqlite import (
     LeaseTimeout,
     TransactionConflict,
     Unavailable,
-    concurrent,
     reads,
 )
 from django_raftsqlite.consistency import LEVELS, Level
@@ -194,7 +193,6 @@ class Histories:
         actions: list[Callable[[dict[int, Any]], None]] = []
         kinds = ["read", "plain", "plain", "locked", "locked", "blind", "undone"]
         hows = rng.choices(kinds, k=rng.choice([1, 1, 2, 2, 3, 4]))
-        atomic = rng.choice([transaction.atomic, concurrent])
         add = _add_in_commit_order if "blind" in hows else rng.choice([_add, _add_in_commit_order])
         for n, how in enumerate(hows):
             (key,) = self._keys(rng, 1)
@@ -224,19 +222,17 @@ class Histories:
         creates = rng.random() < 0.5
 
         def run(answers: dict[int, Any]) -> None:
-            with reads(level), atomic():
+            with reads(level), transaction.atomic():
                 created = Entry.objects.create(series="in no list", value=text) if creates else None
                 for n, action in enumerate(actions):
                     action(answers)
-                    if atomic is concurrent and rng.random() < 0.5:
-                        self._pause(rng.uniform(0.005, 0.03))
                     if fate < SLOW and n == 0:
                         self._pause(rng.uniform(0.5, 2.0))
                 assert created is None or Entry.objects.get(pk=created.pk).value == text, "a row has lost its id"
                 if fate > 1 - ABORTED:
                     raise Undone
 
-        return self._run(text, steps, run, stale=stale, how=f"{atomic.__name__}: {', '.join(hows)}")
+        return self._run(text, steps, run, stale=stale, how=f"atomic: {', '.join(hows)}")
 
     def _look(self, text: str, rng: random.Random, chosen: Level | None = None) -> bool:
         """Read one list, or several from one snapshot, by default at a random and possibly stale read level."""
@@ -259,18 +255,15 @@ class Histories:
         amount = rng.randint(1, 30)
         fate = rng.random()
         locked = rng.random() < 0.5
-        atomic = rng.choice([transaction.atomic, concurrent])
 
         def run(answers: dict[int, Any]) -> None:
-            with atomic():
+            with transaction.atomic():
                 if locked:
                     pks = dict(_accounts().values_list("name", "pk"))
                     transfer(pks[source], pks[target], amount)
                 else:
                     _transfer_without_locks(source, target, amount)
                 Event.objects.create(text=NOTE + text)
-                if atomic is concurrent:
-                    self._pause(rng.uniform(0.0, 0.02))
                 if fate > 1 - ABORTED:
                     raise Undone
 

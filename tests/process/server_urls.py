@@ -6,7 +6,7 @@ import json
 import time
 
 from asgiref.sync import sync_to_async
-from django.db import connection, transaction
+from django.db import transaction
 from django.db.models import Sum
 from django.http import HttpRequest, JsonResponse
 from django.urls import include, path
@@ -68,16 +68,9 @@ async def acounts(_request: HttpRequest) -> JsonResponse:
     return JsonResponse([local, *[await Event.objects.acount() for _ in range(3)]], safe=False)
 
 
-def barriers(_request: HttpRequest) -> JsonResponse:
-    """Return how many read barriers this node has passed."""
-    connection.ensure_connection()
-    return JsonResponse(sum(connection.connection.node.figures()["histograms"]["read_barrier"]["counts"]), safe=False)
-
-
 urlpatterns = [
     path("counts/", counts),
     path("async/counts/", acounts),
-    path("barriers/", barriers),
     path("hang/", hang),
     path("async/events/", aevents),
     path("async/balances/", abalances),

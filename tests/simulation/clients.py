@@ -95,7 +95,7 @@ class Client:
             (15, self._create),
             (15, self._autocommit),
             (30, self._transaction),
-            (15, self._concurrent),
+            (15, self._idling),
             (10, self._transfer),
             (20, self._read),
             (20, self._leader_read),
@@ -245,7 +245,7 @@ class Client:
 
         def act() -> int:
             cursor = connection.cursor()
-            cursor.execute(chance.choice(["BEGIN", "BEGIN IMMEDIATE", "BEGIN CONCURRENT"]))
+            cursor.execute(chance.choice(["BEGIN", "BEGIN", "BEGIN IMMEDIATE"]))
             try:
                 ((value,),) = cursor.execute("SELECT n FROM counter WHERE k = ?", (key,)).fetchall()
                 if chance.random() < 0.3:
@@ -273,20 +273,21 @@ class Client:
         if value is not None:
             self.learn(operation, key, value + 1)
 
-    def _concurrent(self, connection: Connection) -> None:
+    def _idling(self, connection: Connection) -> None:
         """Create rows, pause as if calling a service, and increment a counter. Check that the row ids are kept."""
         key, chance, world = self.key(), self.random, self.simulation.world
         operation = self.simulation.history.begin(key)
         given: dict[str, int] = {}
 
         def act() -> int:
-            connection.execute("BEGIN CONCURRENT")
+            connection.execute("BEGIN")
             try:
                 for _ in range(chance.choice([1, 1, 2])):
                     names = [chance.randbytes(8).hex() for _ in range(chance.choice([1, 1, 3]))]
                     sql = f"INSERT INTO created (name) VALUES {', '.join(['(?)'] * len(names))} RETURNING id"
                     given.update(zip(names, (id_ for (id_,) in connection.execute(sql, names)), strict=True))
-                    world.sleep(chance.expovariate(1 / 0.05))
+                    is_long = chance.random() < 0.2  # long enough to let other writers pass
+                    world.sleep(connection.node.config.lease_timeout * 1.2 if is_long else chance.expovariate(20))
                 ((value,),) = connection.execute("SELECT n FROM counter WHERE k = ?", (key,)).fetchall()
                 connection.execute("INSERT INTO done VALUES (?, ?, ?, '', 0, '')", (operation, key, value))
                 world.sleep(chance.expovariate(1 / 0.005))
@@ -302,7 +303,7 @@ class Client:
             if found != given and (found or not self.simulation.scenario.restores):
                 raise Violation(f"{self.name} created the rows {given}, and finds {found}")
 
-        value = self.attempt(operation, f"concurrent on {key}", act)
+        value = self.attempt(operation, f"idling on {key}", act)
         if value is not None:
             self.learn(operation, key, value + 1)
             self.unless_unavailable("look at its rows", check)
@@ -314,7 +315,7 @@ class Client:
 
         def act() -> None:
             cursor = connection.cursor()
-            cursor.execute(chance.choice(["BEGIN", "BEGIN CONCURRENT"]))
+            cursor.execute("BEGIN")
             try:
                 balances = dict(cursor.execute("SELECT id, balance FROM account").fetchall())
                 self.check_money(balances)

@@ -37,7 +37,7 @@ ANOMALIES = {
 """The queries that find no rows in any committed state, including a restored one."""
 
 READ_COMMITTED = "read committed"
-MODES = ("DEFERRED", "IMMEDIATE", "CONCURRENT", READ_COMMITTED)
+MODES = ("DEFERRED", "IMMEDIATE", READ_COMMITTED)
 TAG_SECONDS = 0.3
 """The time for which all clients ask for the same tag."""
 
@@ -109,7 +109,7 @@ class Shopper:
     @contextmanager
     def _atomic(self, mode: str | None = None, *, may_deadlock: bool = False) -> Iterator[None]:
         connection, elections = self._connection, self._simulation.checks.elections
-        mode = mode or self._random.choices(MODES, [1, 1, 2, 12])[0]
+        mode = mode or self._random.choices(MODES, [3, 1, 12])[0]
         connection.read_committed = mode == READ_COMMITTED
         try:
             connection.execute("BEGIN" if connection.read_committed else f"BEGIN {mode}")

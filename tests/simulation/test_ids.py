@@ -11,7 +11,7 @@ from .scripted import scripted
 from .transactions import OTHER, alone, atomic, results
 
 CREATE = "INSERT INTO created (name) VALUES ('') RETURNING id"
-MODES = ("DEFERRED", "IMMEDIATE", "CONCURRENT", "")
+MODES = ("DEFERRED", "IMMEDIATE", "")
 
 
 def create_twice(cluster, mode, event, pause=2.0):
@@ -66,7 +66,7 @@ def test_a_transaction_conflicts_if_a_failure_has_cost_its_id(failure):
             holder, other = create_twice(cluster, mode, fail)
             assert isinstance(holder, TransactionConflict) and other == [number]
         holder, other = create_twice(cluster, "", fail)  # the leader knows the id of a read committed transaction
-        assert other == [5] and (holder == [4] if failure == "crash" else isinstance(holder, TransactionConflict))
+        assert other == [4] and (holder == [3] if failure == "crash" else isinstance(holder, TransactionConflict))
 
 
 def race(loser):

@@ -75,7 +75,7 @@ class DirectWatcher:
         self.watched.pop(transaction, None)
 
     def others_wait(self, *, for_long: bool = False) -> None:
-        """Ask concurrent transactions to yield, or all of them if the others have waited ``for_long``."""
+        """Ask deferred transactions to yield, or all of them if the others have waited ``for_long``."""
         self.for_long = for_long
         for yield_lock in list(self.watched.values()):
             yield_lock()
@@ -389,7 +389,7 @@ class DirectSession:
     def yield_lock(self) -> Urgency:
         if self._node.watcher.for_long:
             return Urgency.NOW
-        return Urgency.IF_SAFE if self._timeouts.yields is Yields.SOON else Urgency.NONE
+        return Urgency.IF_SAFE if self._timeouts.yields is Yields.LATE else Urgency.NONE
 
     def allow(self, timeouts: LockTimeouts) -> None:
         self._timeouts = timeouts

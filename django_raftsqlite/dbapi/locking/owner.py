@@ -35,7 +35,6 @@ from ...sqlite.entry import RowLock
 from ...sqlite.lock_modes import CHANGED, EVERYTHING, KEY, LOCKED, PROBE, SHARED, UNIQUE_VALUE, WHOLE, describe_key
 from ..activity import Activity
 from ..errors import rolled_back
-from ..freshness import expire_barriers
 from ..waiting.deadline import RETRY_SECONDS, Deadline, wait_for_write_lock
 
 logger = logging.getLogger("django_raftsqlite.statements")
@@ -373,9 +372,7 @@ class RowLocks:
                 elif answer.reply is Reply.LOCKED or self._accept(call, answer, is_held=is_held):
                     break
         finally:
-            self.waited += (seconds := monotonic() - began)
-        if seconds > SHORT_WAIT_SECONDS:
-            expire_barriers()
+            self.waited += monotonic() - began
         return answer
 
     def _start_renewals(self) -> None:

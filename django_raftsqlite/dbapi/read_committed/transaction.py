@@ -125,7 +125,7 @@ class ReadCommittedTransaction(Transaction):
         """Return whether a SELECT cannot depend on the write set, and if so, wait until it may run on a reader."""
         if self._local_reads.candidate(sql) is None:
             return False
-        self._freshen(locks=False)
+        self._freshen()
         return self._local_reads.is_unaffected(sql, self._readers.idle().connection, self.activity.lineage)
 
     def check(self) -> None:

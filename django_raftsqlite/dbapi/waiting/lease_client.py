@@ -16,7 +16,7 @@ from .deadline import Deadline, wait_for_write_lock
 from .modes import Policy
 
 FIRST_PAUSE_SECONDS = 0.003
-"""The idle time after which a concurrent transaction first yields. It doubles up to MAX_PAUSE_SECONDS."""
+"""The idle time after which a read committed transaction first yields. It doubles up to MAX_PAUSE_SECONDS."""
 
 
 class LeaseClient:
@@ -46,7 +46,7 @@ class LeaseClient:
     @property
     def yields_soon(self) -> bool:
         """Whether the transaction lets other writers pass when it idles for milliseconds."""
-        return self.policy.yields >= Yields.SOON
+        return self.policy.yields is Yields.BUSY
 
     def wait(self, until: float, request: Callable[..., WriteSession]) -> WriteSession:
         """Call ``request`` ``until`` a time, with each attempt's timeout and the time at which the first began."""

@@ -12,7 +12,6 @@ class Mode(Enum):
     """A transaction's mode. All modes but READ_COMMITTED are serializable."""
 
     DEFERRED = auto()
-    CONCURRENT = auto()
     IMMEDIATE = auto()
     """BEGIN IMMEDIATE or EXCLUSIVE."""
     RELAXED_IMMEDIATE = auto()
@@ -54,9 +53,15 @@ POLICIES = {
     #                              reads take   yields        locks   checks  exclusive
     #                              write lock                 rows    reads
     Mode.DEFERRED:          Policy(False,       Yields.LATE,  False,  True,   False),
-    Mode.CONCURRENT:        Policy(False,       Yields.SOON,  False,  True,   False),
     Mode.IMMEDIATE:         Policy(True,        Yields.NEVER, False,  True,   True),
     Mode.RELAXED_IMMEDIATE: Policy(True,        Yields.LATE,  True,   True,   False),
     Mode.READ_COMMITTED:    Policy(False,       Yields.BUSY,  True,   False,  False),
 }
 # fmt: on
+
+
+def under_write_lock(*, locks_rows: bool) -> Policy:
+    """Return the policy of a read committed transaction that keeps the write lock from its first write on."""
+    return Policy(
+        reads_take_lock=False, yields=Yields.NEVER, locks_rows=locks_rows, checks_reads=True, exclusive=False
+    )

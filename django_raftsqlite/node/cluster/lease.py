@@ -355,7 +355,7 @@ class LeaseQueue:
         write_lock = self._holder
         if write_lock is None:
             return None
-        soon = write_lock.timer.timeouts.yields >= Yields.SOON
+        soon = write_lock.timer.timeouts.yields == Yields.BUSY
         if self.wanted or self._closes < inf or (self.contested and soon):
             write_lock.timer.others_wait(min(self._waiting[0].began if self._waiting else inf, self._oldest_remote))
             return write_lock

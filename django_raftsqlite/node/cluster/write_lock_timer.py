@@ -119,7 +119,7 @@ class WriteLockTimer:
     def limit(self, lease_timeout: float, closes: float) -> float:
         """Return the time at which the idle transaction must give up the write lock, even if it then conflicts."""
         idle = max(lease_timeout, self.timeouts.idle)
-        if self.timeouts.yields >= Yields.SOON:
+        if self.timeouts.yields == Yields.BUSY:
             idle += self._pause
         return min(self.used + idle, closes)
 

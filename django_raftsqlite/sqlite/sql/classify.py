@@ -16,13 +16,14 @@ from typing import Final
 
 import apsw
 
+from ...common.removed import instead_of_concurrent
 from ...common.unhooked import UnhookedConnection
 from ...exceptions import NotSupportedError, ProgrammingError
 from .. import forking
 from ..determinism.connections import SQLiteConnection
 from ..determinism.functions import COUNTING
 from ..tables import PREFIX
-from ..text import DML, MAX_CACHED_LENGTH, Token, comments, has_keyword, is_blank, quoted, renamed, tokens, traits
+from ..text import DML, MAX_CACHED_LENGTH, Token, comments, has_keyword, is_blank, quoted, tokens, traits
 from . import pragmas
 from .definitions import check_definition
 from .pragmas import Rule
@@ -65,7 +66,7 @@ class Classified:
     - ``savepoint`` is the name in SAVEPOINT, RELEASE or ROLLBACK TO.
     - ``pragma`` is (lower-case name, value or None).
     - ``solo`` means that the statement cannot share a SQLite transaction.
-    - ``begin_mode`` is "DEFERRED", "IMMEDIATE", "EXCLUSIVE" or "CONCURRENT" for a BEGIN.
+    - ``begin_mode`` is "DEFERRED", "IMMEDIATE" or "EXCLUSIVE" for a BEGIN.
     - ``functions`` holds the functions that a write calls and the collations that it names, in lower case.
     - ``tables`` holds the tables whose rows a write changes, in lower case.
     - ``updated`` holds the (table, column) pairs that a write sets.
@@ -186,9 +187,10 @@ def private_names(connection: apsw.Connection, sql: str) -> set[str]:
 
 def _begin(connection: apsw.Connection, sql: str, verb: str) -> Classified:
     words = [token.text.upper() for token in tokens(sql) if token.text != ";"]
-    mode = words[1] if words[1:2] in (["IMMEDIATE"], ["EXCLUSIVE"], ["CONCURRENT"]) else "DEFERRED"
-    # Only a branch of SQLite supports CONCURRENT.
-    _prepare(connection, renamed(sql, {"concurrent": "DEFERRED"}) if mode == "CONCURRENT" else sql)
+    if words[1:2] == ["CONCURRENT"]:
+        raise NotSupportedError(instead_of_concurrent("BEGIN CONCURRENT", "Write BEGIN"))
+    _prepare(connection, sql)  # which checks the syntax
+    mode = words[1] if words[1:2] in (["IMMEDIATE"], ["EXCLUSIVE"]) else "DEFERRED"
     return Classified(Kind.BEGIN, verb, begin_mode=mode)
 
 

@@ -215,7 +215,7 @@ def test_a_write_lock_that_came_after_the_timeout_can_be_lost_without_a_conflict
 
 def test_a_transaction_passes_through_the_states_that_are_drawn(site):
     connection = site.connect()
-    connection.execute("BEGIN CONCURRENT")
+    connection.execute("BEGIN")
     opened = connection.transaction
     states = [opened.state]
     for step in ("SELECT n FROM item", SECOND):

@@ -65,8 +65,11 @@ def test_a_row_that_cannot_be_returned_is_committed_as_the_transaction_saw_it(db
     assert rows(db, "SELECT hex(text) FROM note") == [("80",)]
 
 
-def test_a_transaction_that_only_reads_asks_nobody(db: dbapi.Connection, node: DirectNode) -> None:
+def test_a_transaction_that_only_reads_locally_asks_nobody(
+    db: dbapi.Connection, connect: Callable[..., dbapi.Connection], node: DirectNode
+) -> None:
     """Reads, savepoints and COMMIT need no lease and send nothing."""
+    db = connect(reads=lambda: LOCAL)
     before = len(node.submitted)
     node.fail_next = AssertionError("the node was asked")
     db.execute("BEGIN")

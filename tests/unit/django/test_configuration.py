@@ -63,7 +63,7 @@ def test_empty_options_are_a_group_of_one_that_opens_no_port(settings: Any, tmp_
         observers=(Sender("default"),),
         founding_delay=2.5,
     )
-    assert configuration.reads == Freshness("local", max_staleness=5.0)
+    assert configuration.reads == Freshness("current", max_staleness=5.0)
     assert (configuration.transaction_mode, configuration.init_commands) == (None, ())
 
 
@@ -293,14 +293,14 @@ WRONG_OPTIONS = [
         {"reads": "leadr"},
         '["reads"]',
         "is 'leadr'",
-        'Did you mean \'leader\'? Write one of "local", "session", "bounded", "request", "current", "leader"',
+        'Did you mean \'leader\'? Write one of "local", "session", "bounded", "current", "leader"',
     ),
     ({"max_staleness": 0}, '["max_staleness"]', "is 0, which is out of range", "above 0, such as 5"),
     ({"group": ""}, '["group"]', "is ''", 'such as "shop-production"'),
     ({"group": "x" * 101}, '["group"]', "is 'xxx", "up to 100 characters"),
     ({"slow_statement": 0}, '["slow_statement"]', "is 0, which is out of range", "above 0, such as 1."),
     ({"max_staleness": "5"}, '["max_staleness"]', "is '5'", "a number of seconds above 0, such as 5"),
-    ({"reads": 1}, '["reads"]', "is 1", 'Write one of "local", "session", "bounded", "request", "current", "leader"'),
+    ({"reads": 1}, '["reads"]', "is 1", 'Write one of "local", "session", "bounded", "current", "leader"'),
     ({"timeout": 0}, '["timeout"]', "is 0, which is out of range", "a number of seconds above 0, such as 5"),
     ({"timeout": -1}, '["timeout"]', "is -1, which is out of range", "above 0"),
     ({"timeout": "5"}, '["timeout"]', "is '5'", "above 0"),

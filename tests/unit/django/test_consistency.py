@@ -186,9 +186,7 @@ def test_a_generator_function_is_refused() -> None:
 
 
 def test_an_unknown_level_is_refused_at_once() -> None:
-    with pytest.raises(
-        ValueError, match='write one of "local", "session", "bounded", "request", "current", "leader"'
-    ):
+    with pytest.raises(ValueError, match='write one of "local", "session", "bounded", "current", "leader"'):
         reads("leadr")  # type: ignore[arg-type]
 
 

@@ -33,15 +33,15 @@ def read_committed(database):
 
 
 @pytest.mark.parametrize("level", ["read committed", "READ Committed", IsolationLevel.READ_COMMITTED])
-def test_read_committed_changes_the_defaults_of_the_mode_and_the_read_level(level):
-    assert configured(isolation_level=level) == (True, "CONCURRENT", "leader")
-    chosen = configured(isolation_level=level, reads="request", transaction_mode="IMMEDIATE")
-    assert chosen == (True, "IMMEDIATE", "request")
+def test_read_committed_changes_neither_the_mode_nor_the_read_level(level):
+    assert configured(isolation_level=level) == (True, None, "current")
+    chosen = configured(isolation_level=level, reads="leader", transaction_mode="IMMEDIATE")
+    assert chosen == (True, "IMMEDIATE", "leader")
 
 
 @pytest.mark.parametrize("level", ["Serializable", IsolationLevel.SERIALIZABLE, None])
 def test_serializable_is_the_default(level):
-    assert configured(isolation_level=level) == configured() == (False, None, "local")
+    assert configured(isolation_level=level) == configured() == (False, None, "current")
 
 
 @pytest.mark.parametrize("level", ["repeatable read", IsolationLevel.REPEATABLE_READ, "IMMEDIATE", 2])
@@ -121,7 +121,7 @@ def test_a_services_own_transaction_is_serializable(read_committed, elsewhere):
 
 
 def test_the_compatibility_with_postgresql_reads_at_the_level_current_unless_another_is_named() -> None:
-    assert configured(compatibility="postgresql") == (True, "CONCURRENT", "current")
+    assert configured(compatibility="postgresql") == (True, None, "current")
     assert configured(compatibility="postgresql", reads="leader")[2] == "leader"
 
 

@@ -17,9 +17,8 @@ from django_raftsqlite import TransactionConflict
 ROWS = 700
 MODES = [
     ("DEFERRED", False),
-    ("CONCURRENT", False),
     ("IMMEDIATE", False),
-    ("CONCURRENT", True),
+    ("DEFERRED", True),
     ("IMMEDIATE", True),
     ("EXCLUSIVE", True),
 ]

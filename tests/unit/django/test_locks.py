@@ -33,7 +33,7 @@ from django.utils.decorators import method_decorator
 from django.views import View
 from ledger.models import Event
 
-from django_raftsqlite import batches, concurrent, later
+from django_raftsqlite import batches, later
 from django_raftsqlite import locks as module
 from django_raftsqlite.errors import LockLost, LockTimeout
 from django_raftsqlite.gateway import gateway
@@ -270,15 +270,14 @@ def test_a_lock_lasts_as_long_as_what_was_written_under_it_is_not_committed(else
         assert texts() == ["not committed yet"]
 
 
-@pytest.mark.parametrize("atomic", [transaction.atomic, concurrent])
 @pytest.mark.parametrize("writes", [False, True])
 @pytest.mark.parametrize("commits", [False, True])
-def test_a_lock_that_is_left_inside_a_transaction_is_held_until_that_ends(atomic, writes, commits, elsewhere) -> None:
-    with atomic():
+def test_a_lock_that_is_left_inside_a_transaction_is_held_until_that_ends(writes, commits, elsewhere) -> None:
+    with transaction.atomic():
         with lock("a"):
             if writes:
                 Event.objects.create(text="not committed yet")
-        if atomic is concurrent or not writes:  # then the question passes this transaction
+        if not writes:  # then the question passes this transaction
             with pytest.raises(LockTimeout):
                 elsewhere(lambda: lock("a", wait=0).__enter__())
         assert len(claims("a")) == 1
@@ -316,7 +315,7 @@ def test_a_lock_is_released_after_a_long_transaction_of_another_thread(monkeypat
 
 def test_locks_of_different_rows_do_not_wait_for_each_others_transactions(elsewhere: Any) -> None:
     def order(number: int, meanwhile=lambda: None) -> None:
-        with lock(f"order:{number}") as held, held.atomic(concurrent=True):
+        with lock(f"order:{number}") as held, held.atomic():
             Event.objects.create(text=f"order {number}")
             meanwhile()
 

@@ -1,4 +1,4 @@
-"""Concurrent transactions on several machines, in virtual time."""
+"""Transactions that idle with the write lock, on several machines, in virtual time."""
 
 from __future__ import annotations
 
@@ -10,17 +10,19 @@ from django_raftsqlite.dbapi.script import Script
 from django_raftsqlite.dbapi.serializable import SerializableTransaction
 from django_raftsqlite.exceptions import TransactionConflict
 from django_raftsqlite.node.api import Ended
+from django_raftsqlite.sqlite.dry_run.commands import Replay
 from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
-from django_raftsqlite.sqlite.replay.locks import LockAction, LockRequest
+from tests.support.row_locks import prefer_the_lease
 
 from .scripted import scripted
 
 CREATE = "INSERT INTO created (name) VALUES (?) RETURNING id"
+LEASE_TIMEOUT = 0.05
 
 
 def checkout(cluster, name, pause=2.0):
     def act(connection):
-        connection.execute("BEGIN CONCURRENT")
+        connection.execute("BEGIN")
         ((given,),) = connection.execute(CREATE, (name,)).fetchall()
         cluster.world.sleep(pause)
         connection.execute("UPDATE counter SET n = n + 1")
@@ -35,7 +37,7 @@ def create(connection):
 
 
 def checkouts_everywhere():
-    with scripted() as cluster:
+    with scripted(lease_timeout=LEASE_TIMEOUT) as cluster:
         places = [(machine, guest) for machine in cluster.machines for guest in (None, None, cluster.guest(machine))]
         visits = [
             cluster.begin(machine, checkout(cluster, f"order {number}"), guest)
@@ -63,33 +65,15 @@ def test_without_the_reservation_they_conflict():
 
 
 def test_without_waiters_nothing_is_reserved_or_run_again():
-    with scripted() as cluster, mock.patch.object(Script, "check") as check:
+    with scripted(lease_timeout=LEASE_TIMEOUT) as cluster, mock.patch.object(Script, "check") as check:
         before = cluster.first.host._applier.state.base.version
         assert cluster.do(cluster.first, checkout(cluster, "alone")).result == (1, "alone")
         assert cluster.first.host._applier.state.base.version == before + 1 and not check.called
 
 
-def test_waiting_for_a_lock_counts_as_waiting():
-    with scripted() as cluster:
-        wish = LockRequest(LockAction.TRY, "order:2", b"o" * 16, 5000, "test")
-
-        def take_later(connection):
-            create(connection)  # the process is known to the cluster from now on
-            cluster.world.sleep(0.5)
-            began = cluster.world.now
-            assert connection.node.request_lock(wish, timeout=5.0)[0]
-            return cluster.world.now - began
-
-        locker = cluster.begin(cluster.third, take_later)
-        cluster.let_pass(0.2)
-        holder = cluster.begin(cluster.second, checkout(cluster, "holder"))
-        assert cluster.end(locker).result < 0.1
-        assert cluster.end(holder).result == (2, "holder")
-
-
 @pytest.mark.parametrize("victim", ["first", "second"])
 def test_a_transaction_that_has_yielded_keeps_its_ids_when_the_leader_or_its_host_dies(victim):
-    with scripted() as cluster:
+    with scripted(lease_timeout=LEASE_TIMEOUT) as cluster:
         holder = cluster.begin(cluster.second, checkout(cluster, "holder", 3.0), cluster.guest(cluster.second))
         cluster.let_pass(0.2)
         cluster.do(cluster.third, create)
@@ -100,7 +84,7 @@ def test_a_transaction_that_has_yielded_keeps_its_ids_when_the_leader_or_its_hos
 
 
 def test_an_operator_can_end_a_transaction_that_has_yielded():
-    with scripted() as cluster:
+    with scripted(lease_timeout=LEASE_TIMEOUT) as cluster:
         holder = cluster.begin(cluster.first, checkout(cluster, "holder"))
         cluster.let_pass(0.2)
         host = cluster.first.host
@@ -118,13 +102,14 @@ def statements_run(count):
         execute, ran = SpeculativeConnection.execute, [0]
 
         def slow(speculative, statement):
-            if "account" in statement.sql:
-                ran[0] += 1
-                cluster.world.sleep(0.001)
+            if writes := len(statement.encoded) if isinstance(statement, Replay) else "account" in statement.sql:
+                ran[0] += writes
+                cluster.world.sleep(0.001 * writes)
             return execute(speculative, statement)
 
         def long(connection):
-            connection.execute("BEGIN CONCURRENT")
+            connection.read_committed = True
+            connection.execute("BEGIN")
             for _ in range(count):
                 connection.execute("UPDATE account SET balance = balance + 1 WHERE id = 0")
                 cluster.world.sleep(0.06)
@@ -144,17 +129,17 @@ def statements_run(count):
 
 
 @pytest.mark.parametrize("count", [60, 240])
-def test_replays_take_at_most_half_as_long_as_the_pauses(count):
+def test_replays_take_at_most_half_as_long_as_the_pauses(count, monkeypatch):
+    prefer_the_lease(monkeypatch)
     replayed = statements_run(count) - count
     assert count < replayed <= count * 0.06 / 2 / 0.001
 
 
-@pytest.mark.parametrize(("mode", "longest"), [("CONCURRENT", 0.3), ("DEFERRED", 2.3)])
-def test_a_transaction_with_many_short_waits_starves_nobody(mode, longest):
+def test_a_transaction_with_many_short_waits_starves_nobody():
     with scripted(timeout=5.0, lease_timeout=1.0) as cluster:
 
         def remind(connection):
-            connection.execute(f"BEGIN {mode}")
+            connection.execute("BEGIN")
             for _ in range(400):
                 connection.execute("UPDATE counter SET n = n + 1")
                 cluster.world.sleep(0.02)
@@ -164,5 +149,5 @@ def test_a_transaction_with_many_short_waits_starves_nobody(mode, longest):
         holder = cluster.begin(cluster.first, remind)
         while not holder.over:
             other = cluster.do(cluster.second, create)
-            assert isinstance(other.result, int) and other.seconds < longest
+            assert isinstance(other.result, int) and other.seconds < 2.3
         assert holder.result == "done"

@@ -1,4 +1,4 @@
-"""The read level "request" under real web servers, on a follower that lags."""
+"""Reads at the default level under real web servers, on a follower that lags."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ SERVERS = {
 def test_a_client_without_cookies_reads_on_one_machine_what_it_wrote_on_another(
     new_cluster: NewCluster, network: Network, soak_seconds: float
 ) -> None:
-    cluster = new_cluster(election_timeout=2.0, timeout=TIMEOUT, reads="request")
+    cluster = new_cluster(election_timeout=2.0, timeout=TIMEOUT)
     network.install(cluster)
     cluster.start()
     leader, _, follower = roles(cluster)
@@ -41,14 +41,11 @@ def test_a_client_without_cookies_reads_on_one_machine_what_it_wrote_on_another(
         writer = serve(leader, GUNICORN)
         for name, (command, views) in SERVERS.items():
             reader, lagged = serve(follower, command), 0
-            before = reader.request("GET", "/barriers/")[1]
             for number in range(rounds):
                 assert writer.request("POST", "/api/events/", {"text": f"{name} {number}"})[0] == 201
                 written += 1
                 status, (local, *counts) = reader.request("GET", views[number % len(views)])
                 assert (status, counts) == (200, [written] * 3), name
                 lagged += local < written
-            asked = reader.request("GET", "/barriers/")[1] - before
-            print(f"{name}: {rounds} requests asked the leader {asked} times; {lagged} local reads were old")
+            print(f"{name}: {rounds} requests were current; {lagged} local reads were old")
             assert lagged, "replication was not held back, so this proves nothing"
-            assert rounds <= asked < 1.5 * rounds, "a request asks a second time only after a pause"

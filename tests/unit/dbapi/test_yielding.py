@@ -1,10 +1,9 @@
-"""BEGIN CONCURRENT: when a transaction yields, and what becomes of its ids and its answers."""
+"""When an idle serializable transaction yields, and what becomes of its ids and its answers."""
 
 from __future__ import annotations
 
 import pytest
 
-from django_raftsqlite import dbapi
 from django_raftsqlite.dbapi import script
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, TransactionConflict
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
@@ -24,7 +23,7 @@ CREATE = 'INSERT INTO "Item" ("name") VALUES (?) RETURNING "Item"."id"'
 def first(connect):
     connection = connect()
     connection.executescript(SCHEMA)
-    connection.execute("BEGIN CONCURRENT")
+    connection.execute("BEGIN")
     return connection
 
 
@@ -201,10 +200,9 @@ def test_a_transaction_that_cannot_be_run_again_keeps_the_write_lock(node, first
     first.commit()
 
 
-@pytest.mark.parametrize("mode", ["DEFERRED", "IMMEDIATE"])
-def test_other_modes_yield_only_when_their_time_is_over_and_keep_their_ids(node, first, second, mode):
+def test_an_immediate_transaction_yields_only_when_its_time_is_over_and_keeps_its_ids(node, first, second):
     first.rollback()
-    first.execute(f"BEGIN {mode}")
+    first.execute("BEGIN IMMEDIATE")
     rows(first, CREATE, "mine")
     assert not yields(node)
     node.watcher.others_wait(for_long=True)
@@ -235,7 +233,7 @@ def test_a_changed_answer_is_a_conflict_and_a_blind_update_is_not(node, first, s
     first.rollback()
     second.execute("INSERT INTO named VALUES ('a', 0)")
     for reads in (False, True):
-        first.execute("begin concurrent transaction;")
+        first.execute("BEGIN")
         first.execute("UPDATE named SET n = n + 1")
         if reads:
             rows(first, "SELECT n FROM named")
@@ -275,16 +273,9 @@ def test_a_reservation_is_not_the_applications_commit_and_its_errors_are_not_rai
     second.executescript(SCHEMA)
     first = connect(committed=lambda: commits.append(1))
     for error in (None, CommitOutcomeUnknown("no answer")):
-        first.execute("BEGIN CONCURRENT")
+        first.execute("BEGIN")
         rows(first, CREATE, str(error))
         node.fail_next = error
         assert yields(node) and not commits
         first.commit()
         assert commits.pop()
-
-
-def test_what_follows_begin_concurrent_is_checked(connection):
-    with pytest.raises(dbapi.OperationalError, match="syntax error"):
-        connection.execute("BEGIN CONCURRENT IMMEDIATE")
-    with pytest.raises(dbapi.ProgrammingError, match="one statement"):
-        connection.execute("BEGIN CONCURRENT; SELECT 1")
