@@ -15,6 +15,7 @@ from django.db.backends.sqlite3.schema import DatabaseSchemaEditor as SQLiteSche
 from django.db.backends.utils import strip_quotes
 from django.db.models import OrderBy
 
+from .migrating import locking
 from .migrating.advice import advice_for
 from .migrating.declarations import require_fields
 from .migrating.dropping import drop_references, drop_views, dropping_columns
@@ -32,11 +33,8 @@ from .postgresql.marker import look_up
 
 __all__ = ["DatabaseSchemaEditor"]
 
-_RECORDED_TWICE = """
-SELECT app, name FROM django_migrations AS newest
-WHERE id = (SELECT max(id) FROM django_migrations)
-AND EXISTS (SELECT 1 FROM django_migrations WHERE id < newest.id AND app = newest.app AND name = newest.name)
-"""
+locking.install()  # here, since a project may lack the app
+
 _MERGE_COUNTERS = """
 DELETE FROM sqlite_sequence
 WHERE name = ?1 AND rowid != (SELECT rowid FROM sqlite_sequence WHERE name = ?1 ORDER BY seq DESC)
@@ -122,7 +120,7 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
         return execute(sql, *others)
 
     def _finish(self) -> None:
-        """Run the last statements. Raise IntegrityError for orphans, and OperationalError if this ran twice."""
+        """Run the last statements. Raise IntegrityError for orphans."""
         self.run_deferred_sql()
         for table in self._deleted_tables:
             drop_references(self, table)
@@ -135,12 +133,6 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
             tables = None  # an earlier attempt may have left orphans anywhere
         if tables != []:
             self.connection.check_constraints(tables)
-        if self.atomic_migration and written.recorded_migration:
-            for app, name in self.look_up(_RECORDED_TWICE):
-                raise OperationalError(
-                    f"Another process has applied {app}.{name} meanwhile, so this attempt is rolled back. Run "
-                    'migrate again. With "django_raftsqlite" first in INSTALLED_APPS, migrate waits for other runs.'
-                )
 
     def execute(self, sql: Any, params: Any = ()) -> None:
         if isinstance(sql, str) and COLLATION_OPERATION.fullmatch(sql):

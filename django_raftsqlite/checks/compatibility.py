@@ -12,11 +12,12 @@ from django.db import Error, connections, models, router
 
 from ..configuration import Configuration
 from ..consistency import reads
+from ..postgresql.agreement import disagreement
 from ..postgresql.collation.editor import findings
 from ..postgresql.constraints import DEFERRABLE_HINT, clock_faults, deferrable_faults
 from ..postgresql.expressions.now import FRACTION, now_sql
 from ..postgresql.functions.decimals import STORED_DIGITS
-from ..postgresql.marker import look_up, stored_compatibility
+from ..postgresql.marker import look_up, stored_setup
 
 
 def of_constraints(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:
@@ -54,10 +55,10 @@ def _refuses_a_third(field: Any) -> bool:
 
 
 def of_database(connection: Any) -> Iterator[checks.CheckMessage]:
-    """Warn if the database is made for the other value of the setting, or for another time zone."""
+    """Refuse a database that is made for the other setup, and warn of one that is made for another time zone."""
     try:
         with reads("local"):
-            stored = stored_compatibility(connection)
+            stored = stored_setup(connection)
             outdated = _with_outdated_now(connection) if stored == connection.compatibility else []
     except Error:
         return  # the node has no content yet
@@ -68,19 +69,8 @@ def of_database(connection: Any) -> Iterator[checks.CheckMessage]:
             hint=f"Run: manage.py raft compatibility --database {connection.alias}",
             id="raftsqlite.W052",
         )
-    if stored not in {None, connection.compatibility}:
-        harm = (
-            "constraints may be missing, and lookups may miss stored values"
-            if stored == "sqlite"
-            else "this process stores values that lookups with the setting may miss"
-        )
-        yield checks.Warning(
-            f'{connection.alias}: OPTIONS["compatibility"] is "{connection.compatibility}", but the database is made '
-            f'for "{stored}": {harm}.',
-            hint="Give all machines the same setting, and then run: "
-            f"manage.py raft compatibility --database {connection.alias}",
-            id="raftsqlite.W050",
-        )
+    if found := disagreement(connection, stored):
+        yield checks.Error(found[0], hint=found[1], id="raftsqlite.E050")
 
 
 def _with_outdated_now(connection: Any) -> list[str]:
@@ -91,7 +81,7 @@ def _with_outdated_now(connection: Any) -> list[str]:
 
 
 def mismatches(alias: str) -> list[str]:
-    """Return the warning of :func:`of_database` and that about the option "collation", as text for a command."""
+    """Return the messages of :func:`of_database` and that about the option "collation", as text for a command."""
     with closing(connections.create_connection(alias)) as connection:
         found = [f"{each.msg} {each.hint}" for each in of_database(connection)]
         with suppress(Error), reads("local"):

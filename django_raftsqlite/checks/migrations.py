@@ -17,7 +17,7 @@ from ..common.interruptions import raise_if_interruption
 from ..configuration import Configuration
 from ..migrating.advice import OPTION
 from ..migrating.skipping import listed
-from ..postgresql.marker import stored_compatibility
+from ..postgresql.marker import stored_setup
 
 before_migrating: ContextVar[bool] = ContextVar("before_migrating", default=False)
 """Whether `migrate` runs the checks. The tables are then about to change, perhaps by another machine."""
@@ -28,8 +28,8 @@ def of_tables(connection: Any) -> list[checks.CheckMessage]:
     from ..migrating.comparing.database import Report, compare  # noqa: PLC0415 - most commands need none of it
 
     try:
-        # A database that is made for the other setup has a warning of its own.
-        reports = compare(connection) if stored_compatibility(connection) == connection.compatibility else []
+        # A database that is made for the other setup has an error of its own.
+        reports = compare(connection) if stored_setup(connection) == connection.compatibility else []
     except Exception as error:  # the node may have no content yet, and a migration may fail to load
         raise_if_interruption(error)
         reports = [Report(f"The tables were not compared with the models: {type(error).__name__}: {error}")]

@@ -16,5 +16,6 @@ compilers, so other aliases are unaffected. A library's own compiler gets the tr
 - ``inverted`` builds and uses the indexes that stand for GIN and GiST.
 - ``collation`` gives text the order of a locale, and builds the indexes for it.
 - ``switching`` makes an existing database agree with the setting, and ``marker`` tells whether it does.
+  ``agreement`` refuses statements until then.
 - ``plain_sqlite`` finds what Django's own backend cannot do with a schema.
 """

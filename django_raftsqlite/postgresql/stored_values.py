@@ -76,6 +76,14 @@ class Values:
 
     def rewrite(self) -> None:
         """Rewrite the values in short writes."""
+        for changes in self._changes():
+            self._write(changes)
+
+    def examine(self) -> int:
+        """Find the faults without writing, and return the number of values that need another form."""
+        return sum(map(len, self._changes()))
+
+    def _changes(self) -> Iterator[list[Any]]:
         if not self._may_differ():
             return
         for rows in self._batches(f"{self._column} NOT NULL AND ({self._is_doubtful()})"):
@@ -87,7 +95,7 @@ class Values:
                 except _UNFIT as error:
                     self._fault(key, error)
             if changes:
-                self._write(changes)
+                yield changes
 
     def digests(self, compatibility: str) -> dict[str, int]:
         """Return a hash of each row's value, as a site with this setting reads it."""

@@ -6,7 +6,7 @@ stored schema, so each function here does only what is still needed.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
@@ -18,12 +18,12 @@ from django.db.migrations.state import ProjectState
 
 from ..sqlite.sql.create_table import definitions
 from ..sqlite.sql.table_keys import index_terms
-from ..sqlite.text import folded, quoted, tokens
+from ..sqlite.text import folded, names, quoted, tokens
 from .collation.editor import switch_companions
 from .constraints import DEFERRABLE_HINT, clock_faults, deferrable_faults
 from .containers import is_array
 from .inverted.catalog import is_stub
-from .marker import MARK, UNMARK, look_up, stored_compatibility
+from .marker import BEGIN_SWITCH, END_SWITCH, MARK, UNMARK, look_up, stored_compatibility, stored_setup
 from .plain_sqlite import SCHEMA, Need, try_schema
 from .stored_values import NAMED_ROWS, Values, about_rows, key_sql
 
@@ -40,6 +40,10 @@ def switch(connection: Any, inform: Callable[[str], None]) -> list[str]:
     former = stored_compatibility(connection) or connection.compatibility
     fields = [field for model in stored for field in model._meta.local_concrete_fields if field.db_type(connection)]
     fields += _unmigrated_fields(connection, stored, inform)
+    if former != connection.compatibility and stored_setup(connection) == former:
+        if faults := _foreseen_faults(connection, stored, fields, former):
+            return faults
+        look_up(connection, BEGIN_SWITCH)
     with _naming_new_results(connection, fields, former, inform):
         faults, _ = _rewrite_values(connection, fields, former, inform)
         tables = [Table(connection, model) for model in stored]
@@ -58,9 +62,17 @@ def switch(connection: Any, inform: Callable[[str], None]) -> list[str]:
     parts = dict.fromkeys(need.part for need in _left_from_options(connection))
     faults += (f"{part} needs the setting: change or drop it by a migration" for part in parts)
     if not faults:
-        with connection.cursor() as cursor:
-            cursor.execute(MARK if connection.compatibility == "postgresql" else UNMARK)
+        look_up(connection, MARK if connection.compatibility == "postgresql" else UNMARK)
+        look_up(connection, END_SWITCH)
     return faults
+
+
+def _foreseen_faults(connection: Any, stored: list[Any], fields: list[Any], former: str) -> list[str]:
+    """Name the rows that are in the way, and change nothing, so that the former setting can still correct them."""
+    columns = [Values(connection, field, former) for field in fields if not field.generated]
+    changing = {folded(values.field.column) for values in columns if values.examine()}
+    faults = [fault for values in columns for fault in values.faults]
+    return [*faults, *(fault for model in stored for fault in Table(connection, model).faults(changing))]
 
 
 def _unmigrated_fields(connection: Any, stored: list[Any], inform: Callable[[str], None]) -> Iterator[Any]:
@@ -203,12 +215,16 @@ class Table:
             verb = "rebuild" if name in self._others else "add"
             yield f"{table}: {'drop' if statement is None else verb} the index {name}"
 
-    def faults(self) -> Iterator[str]:
-        """Name the rows that break a constraint which the table does not have yet."""
+    def faults(self, changing: Collection[str] = ()) -> Iterator[str]:
+        """Name the rows that break a constraint which the table does not have yet.
+
+        A check that reads a ``changing`` column is left out, since it may hold once the values are rewritten.
+        """
         key, label = key_sql(self.model), self.model._meta.label
         queries = {
             name: f"SELECT {key} FROM {self._name} WHERE NOT ({condition})"
             for name, condition in self._checks.items()
+            if names(condition).isdisjoint(changing)
         }
         for name, statement in self._indexes.items():
             if str(statement).startswith("CREATE UNIQUE"):

@@ -81,7 +81,7 @@ def test_the_step_names_the_rows_that_are_in_the_way(site: Club) -> None:
         "club.Member, row 2 and 3: the constraint one_card does not hold",
         "club.Visit, row 1 and 2: the constraint one_visit does not hold",
     ]
-    assert "raftsqlite.W050" in site.messages()
+    assert "raftsqlite.E050" in site.messages()
 
 
 def test_after_the_step_old_rows_are_found_and_all_constraints_hold(site: Club) -> None:
@@ -91,7 +91,7 @@ def test_after_the_step_old_rows_are_found_and_all_constraints_hold(site: Club) 
     said = site.step().splitlines()
     assert said[-1].startswith("done") and "club.Member.quarter, row 2: the generated value has changed" in said
     assert site.step().startswith("done")
-    assert "raftsqlite.W050" not in site.messages()
+    assert "raftsqlite.E050" not in site.messages()
     assert [site.members.filter(**row).count() for row in site.members.values()] == [1] * 4
     assert site.members.get(balance=Decimal("0.30"), data={"a": "é", "b": 1}).id == 1
     assert site.members.get(quarter=Decimal("2.50")).id == 2
@@ -111,9 +111,9 @@ def test_after_switching_off_plain_sqlite_can_write_to_a_backup(site: Club, monk
     named = site.manage("raft", "backup", site.folder / "on.sqlite3")
     assert all(part in named for part in ("the index one_name", "the index loud", "the column club_member.quarter"))
     site.restart(on=False)
-    assert "raftsqlite.W050" in site.messages()
+    assert "raftsqlite.E050" in site.messages()
     assert "club_visit: drop the index one_visit" in site.manage(*command("moving.md", "compatibility"))
-    assert "raftsqlite.W050" not in site.messages()
+    assert "raftsqlite.E050" not in site.messages()
     monkeypatch.chdir(site.folder)
     for step in "backup", "--into":
         assert "Plain SQLite" not in site.manage(*command("moving.md", step))
@@ -204,7 +204,7 @@ def test_an_unmanaged_table_that_cannot_be_rewritten_is_named(site: Club, monkey
 def test_a_new_database_needs_no_step(site: Club) -> None:
     site.restart(on=True)
     site.manage("migrate", "--run-syncdb")
-    assert "raftsqlite.W050" not in site.messages()
+    assert "raftsqlite.E050" not in site.messages()
     assert site.step().startswith("done")
 
 

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from contextvars import ContextVar
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -13,37 +12,23 @@ from django.apps import apps
 from django.core.management import find_commands, load_command_class
 from django.core.management.base import CommandError
 from django.core.management.commands.migrate import Command as DjangoCommand
-from django.db import DEFAULT_DB_ALIAS, Error, NotSupportedError, connections, transaction
+from django.db import DEFAULT_DB_ALIAS, Error, connections
 
 from ...backups.progress import Progress
 from ...checks.migrations import before_migrating, of_tables
-from ...common.clock import monotonic
 from ...common.wording import escape_unencodable
-from ...configuration import TEST
-from ...consistency import reads
-from ...errors import CommitOutcomeUnknown, HostLost, LeaseTimeout, LockTimeout, Unavailable
-from ...gateway import gateway
-from ...gateway.connections import fenced, has_node
-from ...locks import Held, lock
 from ...migrating.advice import advice_for, announcer
+from ...migrating.locking import WAIT_SECONDS, turn_of_command
 from ...migrating.skipping import skipped_in
 from ...postgresql.marker import look_up, stored_compatibility
 from ..context import Context
 from ..planner import update_statistics
 
-LOCK = "django_raftsqlite.migrate"
-LEASE_SECONDS = 10.0
-"""The lock's lease. If the migrating process is killed, the next one begins after about this long."""
-WAIT_SECONDS = 3600.0
-POLL_SECONDS = 1.0
 _NULLABLE_KEYS = """
 SELECT 1 FROM pragma_table_list AS t, pragma_table_info(t.name) AS c
 WHERE t.type = 'table' AND t.name NOT GLOB '_raftsqlite*' AND NOT c."notnull"
 AND iif(c.pk, c.type NOT LIKE 'integer', c.name = 'id')
 """
-
-_migrating: ContextVar[frozenset[str]] = ContextVar("migrating", default=frozenset())
-"""The aliases whose lock the caller holds. A migration or a receiver of its signals may call this command."""
 
 
 @contextmanager
@@ -72,15 +57,7 @@ else:
 
 
 class Command(Overridden):
-    """Migrates under a lock of the cluster, then updates the planner's statistics.
-
-    A migration and its row in ``django_migrations`` are committed together, and only while the lock is held.
-    Django commits them separately if the migration has deferred SQL, or is reversed.
-    """
-
-    _connection: Any = None
-    _held: Held | None = None
-    _no_leader: str | None = None
+    """Migrates under the cluster's lock, says what is kept or differs, and then updates the planner's statistics."""
 
     def add_arguments(self, parser: Any) -> None:
         super().add_arguments(parser)
@@ -113,103 +90,32 @@ class Command(Overridden):
 
     def handle(self, *args: Any, **options: Any) -> Any:
         alias = options.get("database") or DEFAULT_DB_ALIAS
-        connection = connections[alias]
-        only_looks = options.get("plan") or options.get("check_unapplied")
-        nested = connection.in_atomic_block or alias in _migrating.get()
-        if only_looks or nested or not has_node(connection) or connection.settings_dict.get(TEST):
-            with self._comparing(connection, is_new=False):
-                return super().handle(*args, **options)
-        self._connection, self._held = connection, None
-        self._transaction = ExitStack()
-        verbose = bool(options.get("verbosity", 1))
-        with _setting(_migrating, _migrating.get() | {alias}), ExitStack() as stack:
-            stack.callback(setattr, self, "_connection", None)
-            self._lock(stack, options.get("lock_wait", WAIT_SECONDS), verbose=verbose)
-            if self._no_leader is not None:
-                stack.enter_context(reads("local", using=alias))
-            may_be_new = self._no_leader is None and getattr(connection, "compatibility", None) == "postgresql"
-            is_new = may_be_new and stored_compatibility(connection) is None
-            with self._comparing(connection, is_new=is_new), self._transaction:
+        connection: Any = connections[alias]
+        # Django's own handle() takes the lock too, but another application's command may do more around it.
+        with turn_of_command(self, options) as turn:
+            may_change = turn is not None and turn.no_leader is None
+            with self._comparing(connection, may_change=may_change):
                 output = super().handle(*args, **options)
-            if self._no_leader is None:
-                self._finish(Context(self, alias, options), verbose=verbose)
+            if may_change:
+                self._finish(connection, Context(self, alias, options), verbose=bool(options.get("verbosity", 1)))
         return output
 
-    def migration_progress_callback(self, action: str, migration: Any = None, fake: bool = False) -> None:
-        if self._connection is not None and action in {"apply_success", "unapply_success"}:
-            self._transaction.close()
-        super().migration_progress_callback(action, migration, fake)
-        if self._connection is not None and action in {"apply_start", "unapply_start"}:
-            self._transaction.enter_context(self._one_migration(atomic=migration.atomic))
-
     @contextmanager
-    def _comparing(self, connection: Any, *, is_new: bool) -> Iterator[None]:
+    def _comparing(self, connection: Any, *, may_change: bool) -> Iterator[None]:
         """Name the tables that differ from their models, after a first build, skipped SQL or a nullable key."""
+        is_new = may_change and connection.compatibility == "postgresql" and stored_compatibility(connection) is None
         with _setting(skipped_in, aliases := set[str]()):
             yield
-        has_null_key = self._held is not None and look_up(connection, _NULLABLE_KEYS)
+        has_null_key = may_change and look_up(connection, _NULLABLE_KEYS)
         for message in of_tables(connection) if is_new or has_null_key or connection.alias in aliases else ():
             if not message.is_silenced():
                 self.stderr.write(f"({message.id}) {message.msg}\n{message.hint or ''}", self.style.WARNING)
 
-    def _lock(self, stack: ExitStack, wait: float, *, verbose: bool) -> None:
-        """Hold the lock until ``stack`` ends. Without a leader, the command may still find nothing to do.
-
-        It asks repeatedly instead of queueing, to notice if the quorum is lost: the other machines' nodes may have
-        been hosted by their own ``migrate``.
-        """
-        connection, deadline, self._no_leader = self._connection, monotonic() + wait, None
-        while True:
-            try:
-                with connection.wrap_database_errors:
-                    node = gateway(connection.alias)
-                    node.read_barrier(timeout=node.config.timeout)
-                self._held = stack.enter_context(lock(LOCK, lease=LEASE_SECONDS, wait=0, using=connection.alias))
-            except (LockTimeout, LeaseTimeout, CommitOutcomeUnknown, HostLost, Unavailable) as error:
-                if isinstance(error, Unavailable) and error.reason != "too slow":
-                    self._no_leader = str(error)
-                    return
-                if not monotonic() < deadline:
-                    raise CommandError(
-                        f"Nothing was migrated after a wait of {wait:g} s: {error}. Try again, or raise --lock-wait."
-                    ) from error
-                if verbose:
-                    self.stdout.write("Waiting for another migrate, or for a long transaction.")
-                    self.stdout.flush()
-                    verbose = False
-                time.sleep(POLL_SECONDS)
-                continue
-            except NotSupportedError:
-                self.stderr.write("A member's release is too old for locks, so run migrate on one machine only.")
-            return
-
-    @contextmanager
-    def _one_migration(self, *, atomic: bool) -> Iterator[None]:
-        connection, held = self._connection, self._held
-        if self._no_leader is not None:
-            raise Unavailable(
-                f"Nothing is migrated, since another machine may be migrating: {self._no_leader}. "
-                "Run migrate again when `manage.py raft status` shows a leader."
-            )
-        if not atomic:
-            with ExitStack() as stack:
-                if held is not None:
-                    held.check()
-                    stack.enter_context(fenced(connection, held._held))
-                yield
-            return
-        # The schema editor needs foreign keys off, and cannot turn them off within a transaction.
-        block = transaction.atomic(connection.alias) if held is None else held.atomic()
-        with connection.constraint_checks_disabled(), block:
-            connection.connection.keep_turn()
-            transaction.on_commit(connection.enable_constraint_checking, connection.alias)  # for the other callbacks
-            yield
-
-    def _finish(self, context: Context, *, verbose: bool) -> None:
-        if self._connection.compatibility == "postgresql":
+    def _finish(self, connection: Any, context: Context, *, verbose: bool) -> None:
+        if connection.compatibility == "postgresql":
             from ...postgresql.inverted.commands import finish_builds  # noqa: PLC0415 - only for this setting
 
-            finish_builds(self._connection, Progress(context.write if verbose else None))
+            finish_builds(connection, Progress(context.write if verbose else None))
         try:
             update_statistics(context)
         except CommandError as error:
