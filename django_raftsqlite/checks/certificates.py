@@ -91,7 +91,7 @@ def _name(where: str, path: Path, names: frozenset[str], address: str) -> Messag
 
 
 def of_privacy(alias: str, node: NodeConfig, secret_files: Iterable[Path]) -> Messages:
-    """Warn if other users of this machine can read this node's key or secret."""
+    """Warn of a key or secret whose mode lets all read it. The settings are refused if other users really can."""
     key = () if node.tls is None else (node.tls.key,)
     for path in (*key, *secret_files):
         try:
@@ -100,8 +100,8 @@ def of_privacy(alias: str, node: NodeConfig, secret_files: Iterable[Path]) -> Me
             continue
         if mode & 0o004:
             yield checks.Warning(
-                f'DATABASES["{alias}"]["OPTIONS"]: {path} has mode {mode:#o}: every user of this machine can read '
-                "it, and use it to join the cluster.",
+                f'DATABASES["{alias}"]["OPTIONS"]: {path} has mode {mode:#o}: only its directory or its container '
+                "keeps other users from reading it, and from joining the cluster.",
                 hint=f"chmod 600 {path}, or 640 with a dedicated Unix group.",
                 id="raftsqlite.W013",
             )

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import sys
 import tempfile
 from collections.abc import Iterable, Iterator, Mapping
@@ -19,6 +18,7 @@ from django.conf import settings
 from django.core import checks
 
 from ..common.addresses import split_address
+from ..common.disks import HOST_FILE_SYSTEMS, NETWORK_FILE_SYSTEMS, file_system_of  # noqa: F401 - for site.py
 from ..common.interruptions import raise_if_interruption
 from ..common.unhooked import UnhookedConnection
 from ..configuration import Configuration
@@ -36,13 +36,6 @@ from ..web.access import TOKEN_MINIMUM
 from . import certificates
 
 NEWEST_TESTED_DJANGO = (6, 1)
-
-NETWORK_FILE_SYSTEMS = frozenset(
-    {"9p", "afs", "ceph", "cifs", "fuse.sshfs", "fuse.glusterfs", "fuse.s3fs", "gfs2", "lustre", "ncpfs", "nfs"}
-    | {"nfs4", "ocfs2", "smb3", "smbfs", "vboxsf", "virtiofs"}
-)
-MOUNTS = Path("/proc/self/mounts")
-_OCTAL = re.compile(r"\\([0-7]{3})")  # how it writes a space in a path
 
 Messages = Iterable[checks.CheckMessage]
 
@@ -197,11 +190,11 @@ def _timeouts(alias: str, node: NodeConfig) -> Messages:
 
 def _file_system(alias: str, node: NodeConfig) -> Messages:
     kind = file_system_of(node.name.parent)
-    if kind in NETWORK_FILE_SYSTEMS:
+    if kind in HOST_FILE_SYSTEMS:
         yield checks.Warning(
-            f'DATABASES["{alias}"]["NAME"]: {node.name} is on a network file system ({kind}). SQLite needs reliable '
-            "locks and shared memory, and the node needs a reliable fsync. Without them, data may be lost.",
-            hint="Use a path on a local disk. The cluster keeps the copies on other machines.",
+            f'DATABASES["{alias}"]["NAME"]: {node.name} is in a directory of this machine\'s host ({kind}). '
+            "The two do not see each other's locks, so no program of the host may open the file meanwhile.",
+            hint="Use a path on this machine's own disk, or in a volume.",
             id="raftsqlite.W009",
         )
 
@@ -216,20 +209,6 @@ def _temporary_files(alias: str, node: NodeConfig) -> Messages:
                 hint="Free some space there, or name another directory in the environment variable SQLITE_TMPDIR.",
                 id="raftsqlite.W015",
             )
-
-
-def file_system_of(folder: Path) -> str | None:
-    """Return the type of the file system that holds a folder, such as "ext4"; None where the system does not tell."""
-    try:
-        mounts = MOUNTS.read_text(errors="surrogateescape").splitlines()
-    except OSError:
-        return None
-    kinds = {}
-    for line in mounts:  # a later mount hides an earlier one at the same place
-        _, target, kind, *_ = line.split(" ")
-        kinds[Path(_OCTAL.sub(lambda code: chr(int(code[1], 8)), target))] = kind
-    path = Path(os.path.realpath(folder))
-    return next((kinds[each] for each in (path, *path.parents) if each in kinds), None)
 
 
 def _atomic_requests(alias: str, settings_dict: Mapping[str, Any], configuration: Configuration) -> Messages:

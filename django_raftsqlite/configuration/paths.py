@@ -5,8 +5,10 @@ from __future__ import annotations
 import os
 import re
 import stat
+from functools import lru_cache
 from pathlib import Path
 
+from ..common.disks import NETWORK_FILE_SYSTEMS, file_system_of
 from ..common.files import real_path
 from ..common.interruptions import raise_if_interruption
 from ..common.wording import kind
@@ -19,7 +21,7 @@ UNNAMED = Path("unnamed.sqlite3").absolute()
 
 
 def read_name(given: Given) -> Path:
-    """Return the absolute path; its folder exists."""
+    """Return the absolute path; its folder exists, and is not on the network."""
     try:
         return _read_name(given)
     except PermissionError as error:
@@ -45,10 +47,26 @@ def _read_name(given: Given) -> Path:
     elif not (path := Path(name).absolute()).parent.is_dir():
         fault = f"is {str(name)!r}, and the directory {str(path.parent)!r} does not exist."
         advice = "Create that directory, or write the path of a file in one that exists."
+    elif (network := _network_file_system(_linked(path).parent)) is not None:
+        fault = (
+            f"is {str(name)!r}, which is on a network file system ({network}). Data can be lost there, because "
+            "SQLite needs reliable locks and shared memory, and the node needs a reliable fsync."
+        )
+        advice = (
+            "Write a path on a local disk. To keep the data, stop the site on this machine, and move the file there "
+            "with all that begins with its name."
+        )
     else:
         return _linked(path)
     given.problem("E002", '["NAME"]', fault, advice)
     return UNNAMED
+
+
+@lru_cache
+def _network_file_system(folder: Path) -> str | None:
+    """Return the type of a folder's file system if it is on the network. Each new connection asks."""
+    found = file_system_of(folder)
+    return found if found in NETWORK_FILE_SYSTEMS else None
 
 
 def _is_folder(path: Path) -> bool:

@@ -6,6 +6,8 @@ A secret is a text, or is read from a file or the environment; there may be two 
 from __future__ import annotations
 
 import os
+import shlex
+import stat
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -37,7 +39,38 @@ def read_credentials(given: Given) -> tuple[Secrets | None, TLSFiles | None]:
     secrets = None if secret is None else Secrets(given, secret)
     if given.has_problem("E004"):
         secrets = None
-    return secrets, None if tls is None else _read_tls(given, tls)
+    tls_files = None if tls is None else _read_tls(given, tls)
+    for path in secrets.files if secrets else ():
+        _check_private(given, '["secret"]', path)
+    if tls_files is not None:
+        _check_private(given, '["tls"]["key"]', tls_files.key)
+    return secrets, tls_files
+
+
+def _check_private(given: Given, where: str, path: Path) -> None:
+    """Report a key or secret that every user of the machine can read."""
+    if _is_public(path):
+        given.problem(
+            "E004",
+            f'["OPTIONS"]{where}',
+            f"names {str(path)!r}, which every user of this machine can read, and use to join the cluster.",
+            f"Run: chmod o-rwx {shlex.quote(str(path))}",
+        )
+
+
+def _is_public(path: Path) -> bool:
+    """Return whether other users can reach and read a file.
+
+    A read-only mount does not count: Docker and Kubernetes hand over secrets so, with a mode that cannot change.
+    """
+    try:
+        file = path.resolve()
+        if not file.stat().st_mode & stat.S_IROTH or os.statvfs(file).f_flag & os.ST_RDONLY:
+            return False
+        return all(folder.stat().st_mode & stat.S_IXOTH for folder in file.parents)
+    except OSError as error:  # it is being replaced, or is a pipe
+        raise_if_interruption(error)
+        return False
 
 
 def check_security(

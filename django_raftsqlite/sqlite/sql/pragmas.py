@@ -74,7 +74,6 @@ IGNORED: Final = {
     "incremental_vacuum": "the node owns the file; VACUUM makes it smaller",
     "journal_size_limit": 'the node keeps its WAL below OPTIONS["wal_limit"]',
     "optimize": "its effect depends on the history of one connection; ANALYZE is replicated",
-    "secure_delete": "the node owns the file",
 }
 """The pragmas that are ignored, each with the reason. They are not refused because SQLite guides recommend them."""
 
@@ -92,6 +91,7 @@ NODE_OWNED: Final[dict[str, str]] = {
     "query_only": "readers cannot write anyway, and writes go through the log",
     "reverse_unordered_selects": "it changes results on one connection",
     "schema_version": "only SQLite may set it",
+    "secure_delete": "deleted rows would stay in the file, in the log and in the backups all the same",
     "short_column_names": "it changes the names of columns on one connection",
     "temp_store_directory": "it changes the whole process",
     "trusted_schema": "the schema must mean the same on every connection",

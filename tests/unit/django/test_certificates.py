@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import sys
 from datetime import UTC, datetime, timedelta
 from io import StringIO
 from pathlib import Path
+from tempfile import TemporaryDirectory
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from cryptography import x509
+from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError, call_command
 from django.db import connections
 
 from django_raftsqlite.checks import certificates as certificate_checks
+from django_raftsqlite.configuration import configure
 from django_raftsqlite.management.init import certificates
 from django_raftsqlite.raft.config import RaftConfig
 from django_raftsqlite.validation import check_alias, check_deployment
@@ -210,7 +215,30 @@ def test_a_file_that_is_no_certificate_is_an_error(authority: Path, tmp_path: Pa
     assert (number, "no certificate in" in text) == ("raftsqlite.E012", True)
 
 
-def test_a_key_or_secret_that_every_user_can_read_is_warned_about(
+def test_a_key_or_secret_that_other_users_can_reach_and_read_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with TemporaryDirectory(dir="/tmp") as name:  # pytest's own directories are private
+        folder = Path(name)
+        cert("init", "--dir", name)
+        cert("issue", "10.0.0.1", "--dir", name)
+        folder.chmod(0o755)
+        (folder / "secret").write_text("s" * 32)
+        (folder / "secret").chmod(0o640)
+        given = settings(tmp_path, folder)
+        given["OPTIONS"]["secret"] = {"file": f"{name}/secret"}
+        assert configure("default", given).node.secret == "s" * 32
+        for path in (folder / "secret", folder / "10.0.0.1.key"):
+            path.chmod(0o644)
+            with pytest.raises(ImproperlyConfigured, match=f"every user .* chmod o-rwx {path}"):
+                configure("default", given)
+            with monkeypatch.context() as patch:  # as a container gets its secrets
+                patch.setattr(os, "statvfs", lambda _path: SimpleNamespace(f_flag=os.ST_RDONLY))
+                assert configure("default", given).node.tls is not None
+            path.chmod(0o600)
+
+
+def test_a_key_or_secret_that_only_its_directory_protects_is_warned_about(
     authority: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cert("issue", "10.0.0.1", "--dir", str(authority))
