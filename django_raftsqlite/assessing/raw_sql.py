@@ -82,7 +82,7 @@ def raw_sql(source: Source, tables: frozenset[str]) -> Iterator[RawSql]:
 def _is_only_text(parent: ast.AST) -> bool:
     """Return whether a string in this node is never executed, as a docstring, a message or a pattern."""
     if isinstance(parent, ast.keyword):
-        return parent.arg in {"help", "help_text", "func"}  # the last is the body of a trigger, which W061 names
+        return parent.arg in {"help", "help_text", "func"}  # the last is the body of a trigger, which E070 names
     if isinstance(parent, ast.Call):
         return bool(re.search(r"^(?:re|log|logger|logging)\.|assert|print|Error$", ast.unparse(parent.func)))
     return isinstance(parent, ast.Expr | ast.Compare)

@@ -146,30 +146,39 @@ def of_migrations(connection: Any, configuration: Configuration, *, readable: bo
 
 
 def of_stemmer(alias: str, settings_dict: dict[str, Any]) -> Iterator[checks.CheckMessage]:
-    """Warn if a site searches without a stemmer, or stores vectors with another one than PostgreSQL 15 has."""
+    """Warn if a site searches without a stemmer, and refuse stored vectors with the wrong one."""
     if settings_dict.get("OPTIONS", {}).get("compatibility") != "postgresql":
         return
-    from ..postgresql.expressions.search import search_type  # noqa: PLC0415 - other aliases need none of it
-    from ..postgresql.expressions.types import column_field  # noqa: PLC0415
-
-    models = [model for model in apps.get_models() if router.allow_migrate_model(alias, model)]
-    fields = [each for model in models for each in model._meta.local_fields if not each.is_relation]
-    vectors = [str(field) for field in fields if search_type(column_field(field)) == "tsvector"]
-    if stemmer_version() == NO_STEMMER and (use := ", ".join(vectors) or next(_searches(), None)):
+    if stemmer_version() == NO_STEMMER and (use := ", ".join(_vectors(alias)) or next(_searches(), None)):
         yield checks.Warning(
             f"No stemmer is installed, so full-text search raises an error, as for {use}.",
             hint='Run pip install "snowballstemmer>=2.2,<3" on all machines. Only the configuration "simple" '
             "works without it.",
             id="raftsqlite.W066",
         )
-    elif vectors and not stemmer_version().startswith("2.2."):
-        yield checks.Warning(
+    yield from of_stored_vectors(alias)
+
+
+def of_stored_vectors(alias: str) -> Iterator[checks.CheckMessage]:
+    """Refuse another stemmer than PostgreSQL 15 has, if an alias of the PostgreSQL setup stores search vectors."""
+    if (vectors := _vectors(alias)) and not stemmer_version().startswith((NO_STEMMER, "2.2.")):
+        yield checks.Error(
             f"snowballstemmer {stemmer_version()} stems some words differently than PostgreSQL 15, so a search "
             f"misses them in vectors that were made earlier: {', '.join(vectors)}.",
-            hint='Run pip install "snowballstemmer>=2.2,<3". To keep this version, compute all vectors again, and '
-            "silence this check.",
-            id="raftsqlite.W057",
+            hint='Run pip install "snowballstemmer>=2.2,<3". To keep this version, add "raftsqlite.E073" to '
+            "SILENCED_SYSTEM_CHECKS, and compute all vectors again that it has not made.",
+            id="raftsqlite.E073",
         )
+
+
+def _vectors(alias: str) -> list[str]:
+    """Return the names of the fields that store search vectors."""
+    from ..postgresql.expressions.search import search_type  # noqa: PLC0415 - other aliases need none of it
+    from ..postgresql.expressions.types import column_field  # noqa: PLC0415
+
+    models = [model for model in apps.get_models() if router.allow_migrate_model(alias, model)]
+    fields = [each for model in models for each in model._meta.local_fields if not each.is_relation]
+    return [str(field) for field in fields if search_type(column_field(field)) == "tsvector"]
 
 
 def _searches() -> Iterator[str]:

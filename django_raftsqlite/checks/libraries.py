@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from types import SimpleNamespace
 from typing import Any, Final
 
@@ -35,26 +35,10 @@ _TRACED_DRIVERS: Final = ("psycopg", "psycopg2", "sqlite3")
 
 
 def of_project(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:
-    """Warn of what has no effect, or less, on the aliases with ``"compatibility": "postgresql"``."""
+    """Report what has no effect, or less, on the aliases with ``"compatibility": "postgresql"``."""
     aliases = [alias for alias, each in configurations.items() if each.compatibility == "postgresql"]
     for alias in aliases:
-        metas = [model._meta for model in apps.get_models() if router.allow_migrate_model(alias, model)]
-        triggers = [(meta.label, each) for meta in metas for each in getattr(meta, "triggers", None) or ()]
-        if names := [f"{label}.{getattr(each, 'name', each)}" for label, each in triggers]:
-            yield checks.Warning(
-                f"{alias}: these triggers are written for PostgreSQL, and will not exist: {', '.join(names)}.",
-                hint="Nothing is protected, recorded or kept from deletion by them. Write each rule in Python, or "
-                "as a trigger for SQLite with RunSQL.",
-                id="raftsqlite.W061",
-            )
-        fields = [field for meta in metas if meta.can_migrate(connections[alias]) for field in meta.local_fields]
-        if names := [f"{field} ({lost})" for field in fields if (lost := _lost_type(field, connections[alias]))]:
-            yield checks.Warning(
-                f"{alias}: SQLite does not know the types of these columns: {', '.join(names)}.",
-                hint="citext respects case here: use iexact and UniqueConstraint(Lower(...)). Other types are not "
-                'checked, and may store the text "1.10" as the number 1.1: let db_type() return "text".',
-                id="raftsqlite.W062",
-            )
+        yield from of_models(alias)
     for app in apps.get_app_configs():
         if app.name in _LOSSES and any(router.allow_migrate(alias, app.label) for alias in aliases):
             yield checks.Warning(
@@ -62,6 +46,36 @@ def of_project(configurations: Mapping[str, Configuration]) -> Iterator[checks.C
                 hint='If the site does not need that, add "raftsqlite.W063" to SILENCED_SYSTEM_CHECKS.',
                 id="raftsqlite.W063",
             )
+
+
+def of_models(alias: str) -> Iterator[checks.CheckMessage]:
+    """Refuse the triggers and column types of PostgreSQL that would have no effect, or would change values."""
+    metas = [model._meta for model in apps.get_models() if router.allow_migrate_model(alias, model)]
+    yield from _of_triggers(alias, metas)
+    yield from _of_types(alias, metas)
+
+
+def _of_triggers(alias: str, metas: Sequence[Any]) -> Iterator[checks.CheckMessage]:
+    triggers = [(meta.label, each) for meta in metas for each in getattr(meta, "triggers", None) or ()]
+    if names := [f"{label}.{getattr(each, 'name', each)}" for label, each in triggers]:
+        yield checks.Error(
+            f"{alias}: these triggers are written for PostgreSQL, and will not exist: {', '.join(names)}.",
+            hint="Nothing is protected, recorded or kept from deletion by them. Write each rule in Python, or as a "
+            'trigger for SQLite with RunSQL. Then remove them, or add "raftsqlite.E070" to SILENCED_SYSTEM_CHECKS.',
+            id="raftsqlite.E070",
+        )
+
+
+def _of_types(alias: str, metas: Sequence[Any]) -> Iterator[checks.CheckMessage]:
+    fields = [field for meta in metas if meta.can_migrate(connections[alias]) for field in meta.local_fields]
+    if names := [f"{field} ({lost})" for field in fields if (lost := _lost_type(field, connections[alias]))]:
+        yield checks.Error(
+            f"{alias}: SQLite does not know the types of these columns: {', '.join(names)}.",
+            hint="citext respects case here: use a TextField with iexact and UniqueConstraint(Lower(...)). Other "
+            'types are not checked, and may store the text "1.10" as the number 1.1: let db_type() return "text". '
+            'If neither matters for your values, add "raftsqlite.E071" to SILENCED_SYSTEM_CHECKS.',
+            id="raftsqlite.E071",
+        )
 
 
 def of_tracing(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:

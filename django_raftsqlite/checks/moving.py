@@ -17,7 +17,7 @@ from ..configuration.following import ENGINE
 
 
 def of_aliases(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:
-    """Warn of the aliases of other backends that are, or may be, the database from before the move."""
+    """Refuse the aliases of other backends that are the database from before the move, and warn if one may be."""
     files = {alias: each.node.name for alias, each in configurations.items()}
     from_postgresql = any(each.compatibility == "postgresql" for each in configurations.values())
     return left_behind(files, postgresql=from_postgresql)
@@ -31,12 +31,12 @@ def left_behind(files: Mapping[str, Path | None], *, postgresql: bool) -> Iterat
         mirrored, own = database["TEST"].get("MIRROR"), _file(database)
         same = [name for name, file in files.items() if name == mirrored or (file and file.resolve() == own)]
         if same:
-            yield checks.Warning(
+            yield checks.Error(
                 f'DATABASES["{alias}"] is another way to {same[0]!r}, but keeps the ENGINE {database["ENGINE"]!r}: '
                 "after the move, it bypasses the cluster, and may go on reading the old database.",
                 hint=f"Remove the alias, and let its routers and using() calls name {same[0]!r}. Every node reads "
                 "from its own copy, so no replica is needed.",
-                id="raftsqlite.W065",
+                id="raftsqlite.E072",
             )
         elif postgresql and DEFAULT_DB_ALIAS in files and comparisons.POSTGRESQL.search(database["ENGINE"]):
             yield checks.Warning(

@@ -206,8 +206,8 @@ def test_without_the_stemmer_a_language_names_the_extra_and_simple_works(databas
     assert databases.same(lambda: Story.objects.create(vector=simple).id, Story).value == 1
 
 
-@pytest.mark.parametrize(("version", "ids"), [("2.2.0", []), ("3.0.1", ["W057"]), ("none", ["W066"])])
-def test_a_check_warns_of_a_stemmer_that_is_not_postgresqls(databases, monkeypatch, version, ids):
+@pytest.mark.parametrize(("version", "ids"), [("2.2.0", []), ("3.0.1", ["E073"]), ("none", ["W066"])])
+def test_a_check_names_a_stemmer_that_is_not_postgresqls(databases, monkeypatch, version, ids):
     monkeypatch.setattr(contrib, "stemmer_version", lambda: version)
     found = contrib.of_stemmer("default", databases.here.settings_dict)
     assert [(each.id, "Generated.vector" in each.msg) for each in found] == [(f"raftsqlite.{id}", True) for id in ids]

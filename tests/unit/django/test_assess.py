@@ -280,7 +280,7 @@ def test_each_obstacle_has_its_place_and_nothing_is_run_or_changed(tmp_path):
     before = sorted(tmp_path.rglob("*"))
     status, said = manage(tmp_path, "raft", "assess")
     for expected in (
-        '(raftsqlite.W065) DATABASES["reports"]',
+        '(raftsqlite.E072) DATABASES["reports"]',
         "shop/models.py:9: (raftsqlite.E033)",
         "field__key__contains",
         'shop/tools.py:2: ENGINE will be "django_raftsqlite"',

@@ -5,18 +5,18 @@ from __future__ import annotations
 import re
 import shutil
 import time
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.test import override_settings
 
 from django_raftsqlite.checks import node as node_checks
 from django_raftsqlite.checks import settings as settings_checks
-from django_raftsqlite.checks import site as site_checks
+from django_raftsqlite.common import disks
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.sqlite import free_space
 from django_raftsqlite.validation import check_alias, check_deployment, check_group, check_settings
@@ -38,29 +38,41 @@ def ids(messages: Any) -> list[str | None]:
 
 
 @pytest.mark.parametrize(
-    ("mounts", "warned"),
+    ("mounts", "found"),
     [
-        ("/dev/sda / ext4 rw 0 0", False),
-        ("/dev/sda / ext4 rw 0 0\nhost:/x {parent} nfs4 rw 0 0", True),
-        ("host:/x / nfs4 rw 0 0\n/dev/sda {parent} ext4 rw 0 0", False),
-        ("host:/x {parent} nfs4 rw 0 0\n/dev/sda {parent} ext4 rw 0 0", False),
-        ("host:/x {parent}/data nfs4 rw 0 0", False),
-        ("host:/x {parent}nfs nfs4 rw 0 0", False),
+        ("/dev/sda / ext4 rw 0 0", []),
+        ("/dev/sda / ext4 rw 0 0\nhost:/x {parent} nfs4 rw 0 0", ["raftsqlite.E002"]),
+        ("/dev/sda / ext4 rw 0 0\nshare {parent} virtiofs rw 0 0", ["raftsqlite.W009"]),
+        ("host:/x / nfs4 rw 0 0\n/dev/sda {parent} ext4 rw 0 0", []),
+        ("host:/x {parent} nfs4 rw 0 0\n/dev/sda {parent} ext4 rw 0 0", []),
+        ("host:/x {parent}/data nfs4 rw 0 0", []),
+        ("host:/x {parent}nfs nfs4 rw 0 0", []),
     ],
 )
-def test_a_network_file_system_is_warned_about(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mounts: str, warned: bool
+def test_a_network_file_system_is_an_error_and_a_directory_of_the_host_a_warning(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mounts: str, found: list[str]
 ) -> None:
     folder = tmp_path / "a folder"
     folder.mkdir()
     table = tmp_path / "mounts"
     table.write_text(mounts.format(parent=str(folder).replace(" ", "\\040")) + "\n")
-    monkeypatch.setattr(settings_checks, "MOUNTS", table)
-    assert ids(check_alias("default", settings(folder))) == (["raftsqlite.W009"] if warned else [])
+    monkeypatch.setattr(disks, "MOUNTS", table)
+    assert ids(check_alias("default", settings(folder))) == found
+
+
+def test_a_file_on_the_network_is_not_opened_even_through_a_link(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "nfs").mkdir()
+    (tmp_path / "db.sqlite3").symlink_to(tmp_path / "nfs/db.sqlite3")
+    (tmp_path / "mounts").write_text(f"host:/x {tmp_path}/nfs nfs rw 0 0\n")
+    monkeypatch.setattr(disks, "MOUNTS", tmp_path / "mounts")
+    with pytest.raises(ImproperlyConfigured, match=r"network file system \(nfs\).*local disk"):
+        configure("default", settings(tmp_path))
 
 
 def test_a_system_that_tells_no_mounts_is_no_fault(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(settings_checks, "MOUNTS", tmp_path / "nothing")
+    monkeypatch.setattr(disks, "MOUNTS", tmp_path / "nothing")
     assert check_alias("default", settings(tmp_path)) == []
 
 
@@ -91,6 +103,8 @@ def test_atomic_requests_that_take_the_lease_are_warned_about(tmp_path: Path, mo
         ("PRAGMA journal_mode=DELETE", ["raftsqlite.E009"]),
         ("PRAGMA unheard_of=1; pragma query_only = 1", ["raftsqlite.E009", "raftsqlite.E009"]),
         ("PRAGMA journal_mode=WAL", []),
+        ("PRAGMA secure_delete=ON", ["raftsqlite.E009"]),
+        ("PRAGMA secure_delete=0", []),
         ("PRAGMA synchronous=NORMAL; PRAGMA journal_size_limit=50000000", ["raftsqlite.W016"]),
         ("SELECT count(*) FROM a_table_that_is_not_there_yet", []),
     ],
@@ -248,21 +262,6 @@ SESSIONS = "django.contrib.sessions.middleware.SessionMiddleware"
 def test_the_middleware_belongs_above_the_sessions(middleware: list[str], found: list[str]) -> None:
     with override_settings(MIDDLEWARE=middleware, SESSION_ENGINE="django.contrib.sessions.backends.db"):
         assert ids(check_settings()) == found
-
-
-@pytest.mark.parametrize(
-    ("host", "kind", "found"),
-    [("10.0.0.1", "ext4", ["raftsqlite.W019"]), ("10.0.0.1", "nfs4", []), ("127.0.0.1", "ext4", [])],
-)
-def test_uploads_on_one_of_several_machines_are_warned_about(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, host: str, kind: str, found: list[str]
-) -> None:
-    configuration = configure("default", settings(tmp_path, node=PEERS[0], peers=PEERS, secret=SECRET))
-    configuration = replace(configuration, node=replace(configuration.node, address=f"{host}:7101"))
-    monkeypatch.setattr(site_checks, "file_system_of", lambda _folder: kind)
-    local = {"default": {"BACKEND": "django.core.files.storage.FileSystemStorage"}}
-    with override_settings(MEDIA_ROOT=tmp_path, STORAGES=local):
-        assert ids(site_checks.of_uploads({"default": configuration})) == found
 
 
 def test_a_middleware_that_fails_at_import_does_not_stop_the_checks() -> None:

@@ -91,7 +91,8 @@ def test_an_alias_that_may_point_at_the_old_database_is_named(tmp_path, monkeypa
     configurations = {"default": moved(tmp_path, setup())}
     use_databases(monkeypatch, default={"ENGINE": "django_raftsqlite"}, reporting=other)
     found = [(each.id, '"reporting"' in each.msg and said in each.msg) for each in moving.of_aliases(configurations)]
-    assert found == [("raftsqlite.W065", True)] * bool(said)
+    is_sure = "another way" in (said or "")
+    assert found == [("raftsqlite.E072" if is_sure else "raftsqlite.W065", True)] * bool(said)
 
 
 def compared(folder, setup=postgresql_setup):
