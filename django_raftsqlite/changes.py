@@ -194,7 +194,7 @@ class _Consumer:
                     return
                 continue
             try:
-                with suppress(LockLost):  # the next holder repeats the unfinished batch
+                with suppress(LockLost):  # wait for the lock again
                     yield from self._batches(held)
                     return
             finally:
@@ -209,9 +209,8 @@ class _Consumer:
                 self._retrying(partial(self._save, held, _Position(id=position.id)))
             if batch.missed or batch.changes:
                 self._retrying(held.check)
-                yield batch
-                self._deadline = monotonic() + self._timeout
-            if position != done:
+                yield from self._hand_out(held, batch, position)
+            elif position != done:
                 self._retrying(partial(self._save, held, position))
             is_full = position.id - done.id >= self._most_rows
             if not (batch.missed or batch.changes or is_full) and monotonic() >= self._deadline:
@@ -219,6 +218,29 @@ class _Consumer:
             if not is_full:
                 time.sleep(min(PAUSE_SECONDS, self._timeout))
                 self._retrying(partial(self._wait, index))
+
+    def _hand_out(self, held: Held, batch: Batch, position: _Position) -> Iterator[Batch]:
+        """Yield a batch, and store the position after it.
+
+        If the lock was lost meanwhile, the loop may have overwritten what its next holder wrote to the other system.
+        That holder then has to reload.
+        """
+        try:
+            yield batch
+            self._deadline = monotonic() + self._timeout
+            self._retrying(partial(self._save, held, position))
+        except LockLost:
+            self._retrying(self._reset)
+            raise
+        except GeneratorExit:
+            with suppress(Error):  # the loop has ended, and cannot wait for an outage to pass
+                if not _is_held(held):
+                    self._reset()
+            raise
+
+    def _reset(self) -> None:
+        with connections[self._using].cursor() as cursor:
+            cursor.execute(f"DELETE FROM {POSITIONS} WHERE name = %s", [self._name])
 
     def _wait(self, index: int) -> None:
         if (left := self._deadline - monotonic()) > 0:
@@ -301,6 +323,14 @@ class _Consumer:
                     said = type(error)
                     logger.warning("the consumer %r waits for the database: %s", self._name, error)
             time.sleep(POLL_SECONDS)
+
+
+def _is_held(held: Held) -> bool:
+    try:
+        held.check()
+    except LockLost:
+        return False
+    return True
 
 
 def _with_same_key(model: Any) -> list[Any]:
