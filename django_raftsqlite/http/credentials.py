@@ -6,18 +6,17 @@ places where SQLite does not ask an authorizer: implicit join conditions, and `R
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
+from functools import lru_cache
 from itertools import pairwise, takewhile
 
 from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
+from ..gateway import Gateway
 from ..sqlite.text import outer_tokens, quoted, target_table, tokens, traits, without_comments
 from .limits import Refused
-
-logger = logging.getLogger("django_raftsqlite.http")
 
 Hidden = frozenset[tuple[str, str]]
 """Tables and columns, in lower case."""
@@ -54,26 +53,48 @@ _FIELDS = {"AbstractBaseUser": ("password",), "AbstractBaseSession": ("session_k
 
 def hidden_columns() -> Hidden:
     """Return the credentials of this project, and the columns that its settings add. Raises ImproperlyConfigured."""
-    more = getattr(settings, "RAFTSQLITE_HTTP_CREDENTIALS", ())
-    if not isinstance(more, list | tuple | set | frozenset) or not all(
-        isinstance(each, str) and all(each.rpartition(".")) for each in more
-    ):
-        raise ImproperlyConfigured(
-            f'RAFTSQLITE_HTTP_CREDENTIALS is {more!r}: write a list such as ["shop_customer.api_key"]'
-        )
-    found = {tuple(each.rsplit(".", 1)) for each in (*_WELL_KNOWN, *more)}
-    unknown = {each.replace('"', "").lower(): each for each in more}
+    found = {tuple(each.rsplit(".", 1)) for each in (*_WELL_KNOWN, *_listed())}
     for model in apps.get_models():
         names = [name for base in model.__mro__ for name in _FIELDS.get(base.__name__, ())]
         found |= {(each.model._meta.db_table, str(each.column)) for each in model._meta.fields if each.name in names}
-        for each in model._meta.local_fields:
-            unknown.pop(f"{model._meta.db_table}.{each.column}".replace('"', "").lower(), None)
-    for name in unknown.values():
-        logger.warning("RAFTSQLITE_HTTP_CREDENTIALS: %r is no model's table.column, so it may hide nothing", name)
     for cache in settings.CACHES.values():  # sessions may be kept there
         if str(cache.get("BACKEND")).endswith(".DatabaseCache"):
             found |= {(str(cache["LOCATION"]), column) for column in ("cache_key", "value")}
     return frozenset((table.strip('"').lower(), column.strip('"').lower()) for table, column in found)
+
+
+def require_listed_columns(node: Gateway) -> None:
+    """Raise Refused if the settings list a column that exists nowhere: the one that they mean would be readable."""
+    for name in _without_model(_listed()):
+        with node.reading() as reader:
+            query = "SELECT 1 FROM pragma_table_xinfo(?) WHERE name = ? COLLATE NOCASE"
+            is_there = reader.execute(query, name.replace('"', "").rsplit(".", 1)).fetchall()
+        if not is_there:
+            raise Refused(
+                f"RAFTSQLITE_HTTP_CREDENTIALS lists {name!r}, which is no table.column of a model or of this "
+                'database. Until that is corrected, SQL and backups need the permission "credentials"'
+            )
+
+
+def _listed() -> tuple[str, ...]:
+    """Return the names in RAFTSQLITE_HTTP_CREDENTIALS. Raises ImproperlyConfigured."""
+    names = getattr(settings, "RAFTSQLITE_HTTP_CREDENTIALS", ())
+    if not isinstance(names, list | tuple | set | frozenset) or not all(
+        isinstance(each, str) and all(each.rpartition(".")) for each in names
+    ):
+        raise ImproperlyConfigured(
+            f'RAFTSQLITE_HTTP_CREDENTIALS is {names!r}: write a list such as ["shop_customer.api_key"]'
+        )
+    return tuple(names)
+
+
+@lru_cache
+def _without_model(names: tuple[str, ...]) -> list[str]:
+    metas = [model._meta for model in apps.get_models()]
+    known = {
+        f"{meta.db_table}.{each.column}".replace('"', "").lower() for meta in metas for each in meta.local_fields
+    }
+    return [name for name in names if name.replace('"', "").lower() not in known]
 
 
 def needs_permission(what: str) -> Refused:
