@@ -64,15 +64,13 @@ class ApiRequest:
 
 
 class Api:
-    """The API of one database. Any thread may use it. If ``users`` is None, every client has all permissions.
+    """The API of one database. Any thread may use it.
 
     ``backups`` is the folder for the backup before a load; None disables loading. A server that publishes its address
     sets ``advertised`` before it serves.
     """
 
-    def __init__(
-        self, alias: str, config: NodeConfig, users: Users | None = None, backups: Path | None = None
-    ) -> None:
+    def __init__(self, alias: str, config: NodeConfig, users: Users, backups: Path | None = None) -> None:
         self.advertised: Advertised | None = None
         self._alias = alias
         self._config = config
@@ -107,8 +105,7 @@ class Api:
             response["Content-Length"] = str(sum(map(len, response)))
         response["X-RQLITE-VERSION"] = VERSION
         response["Cache-Control"] = "private, no-store"  # up to 5.2.14, Django's cache heeds only the first
-        if self._users is not None:
-            response["WWW-Authenticate"] = 'Basic realm="rqlite"'
+        response["WWW-Authenticate"] = 'Basic realm="rqlite"'
         return response
 
     def _answer(self, request: HttpRequest, path: str) -> HttpResponseBase:
@@ -118,11 +115,9 @@ class Api:
         route = next((each for each in ROUTES if path.startswith(each.path)), None)
         if route is None:
             return _plain(404, "")
-        user = ""
-        if self._users is not None:
-            user = self._users.name_of(request.headers.get("Authorization", ""))
-            if not self._users.may(user, route.permissions):
-                return _plain(401, "")
+        user = self._users.name_of(request.headers.get("Authorization", ""))
+        if not self._users.may(user, route.permissions):
+            return _plain(401, "")
         if request.method not in route.methods:
             return HttpResponse(status=405, headers={"Content-Type": PLAIN, "Allow": ", ".join(route.methods)})
         if route.path != KEYS:
@@ -204,7 +199,7 @@ class Api:
         return RequestRunner(asking.node, self._numbers, asking.options, len(body), self._hidden_from(asking.user))
 
     def _hidden_from(self, user: str) -> Hidden:
-        return NOTHING if self._users is None or self._users.may(user, [CREDENTIALS]) else self._credentials
+        return NOTHING if self._users.may(user, [CREDENTIALS]) else self._credentials
 
     # ---- files
 
@@ -253,10 +248,8 @@ class Api:
         """Answer a request for keys, after checking the namespace's permissions."""
         method, path = str(asking.http.method), asking.path.removeprefix(KEYS)
         needed = "keys-read" if method == "GET" else "keys-write"
-        users, namespace = self._users, path.partition("/")[0]
-        if users is not None and not any(
-            users.may(asking.user, [each]) for each in (needed, f"{needed}:{namespace}")
-        ):
+        namespace = path.partition("/")[0]
+        if not any(self._users.may(asking.user, [each]) for each in (needed, f"{needed}:{namespace}")):
             return _plain(401, "")
         try:
             body, once = read_body(asking.http), None
@@ -286,8 +279,7 @@ class Api:
 
     def status(self, asking: ApiRequest) -> HttpResponse:
         """Report the node's status, or with `key=` a part of it."""
-        status, members, users = asking.node.status(), self._members(asking), self._users is not None
-        told: Any = status_of(status, asking.url, members, users=users, sequence=self._sequence)
+        told: Any = status_of(asking.node.status(), asking.url, self._members(asking), sequence=self._sequence)
         for name in filter(None, asking.query.get("key", "").split(".")):
             if not isinstance(told, dict) or name not in told:
                 return _plain(404, "")

@@ -43,7 +43,7 @@ def members_of(status: NodeStatus, url: str, urls: Mapping[str, str]) -> list[di
     ]
 
 
-def status_of(status: NodeStatus, url: str, members: list[Any], *, users: bool, sequence: int) -> dict[str, Any]:
+def status_of(status: NodeStatus, url: str, members: list[Any], *, sequence: int) -> dict[str, Any]:
     """Return the answer to `/status`, with those parts of rqlite's answer that clients read."""
     applied, leader = status["applied_index"], status["leader"] or ""
     state = {"leader": "Leader", "candidate": "Candidate"}.get(status["role"], "Follower")
@@ -54,7 +54,7 @@ def status_of(status: NodeStatus, url: str, members: list[Any], *, users: bool, 
         "runtime": {"version": sys.version.split()[0]},
         "http": {
             "bind_addr": url.partition("://")[2],
-            "auth": "enabled" if users else "disabled",
+            "auth": "enabled",
             "queue": {"_default": {"sequence_number": sequence}},
         },
         "store": {

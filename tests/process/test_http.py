@@ -38,7 +38,18 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HTTPServer]:
         yield server
 
 
-def test_the_examples_of_the_documentation_work(server: HTTPServer) -> None:
+def test_the_examples_of_the_documentation_work(tmp_path: Path) -> None:
+    users = tmp_path / "users.json"
+    users.write_text(re.findall(r"echo '(.*)' > users.json", PAGE.read_text())[0])
+    with HTTPServer(tmp_path, users=users) as server:
+        assert server.ask("/db/query", "SELECT 1")[0] == 401
+        said = run_examples(server)
+    assert "128000" in said[0]
+    assert "Ulm 128000\nBern 134000" in said[1]
+    assert 'http://10.0.0.7:9200["search"]' in said
+
+
+def run_examples(server: HTTPServer) -> list[str]:
     blocks = re.findall(r"```(sh|python)\n(.*?)```", PAGE.read_text(), re.DOTALL)
     said = []
     for language, text in blocks:
@@ -50,9 +61,7 @@ def test_the_examples_of_the_documentation_work(server: HTTPServer) -> None:
         assert done.returncode == 0, done.stderr
         assert '"error"' not in done.stdout, (text, done.stdout)
         said.append(done.stdout)
-    assert "128000" in said[0]
-    assert "Ulm 128000\nBern 134000" in said[1]
-    assert 'http://10.0.0.7:9200["search"]' in said
+    return said
 
 
 def test_clients_that_are_slow_or_silent_keep_nobody_from_working(server: HTTPServer) -> None:
@@ -140,7 +149,8 @@ def test_it_ends_at_a_signal_and_leaves_a_complete_file(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
-        (["--bind", "0.0.0.0:4001"], "without --users FILE, anyone who can reach this port"),
+        (["--bind", "0.0.0.0:4001"], "--users FILE is missing"),
+        (["--bind", "127.0.0.1:0"], "--users FILE is missing"),
         (["--bind", "4001"], "write HOST:PORT"),
         (["--advertise", "http://eva:secret@db1"], "write a URL without a password"),
         (["--allow-load", "missing"], "there is no directory"),

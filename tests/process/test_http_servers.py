@@ -28,7 +28,7 @@ RAFTSQLITE_HTTP_USERS = "users.json"
 MIDDLEWARE = ["django.middleware.cache.UpdateCacheMiddleware", "django.middleware.cache.FetchFromCacheMiddleware"]
 """
 SERVERS = {
-    "waitress": "django raft http --bind 127.0.0.1:{port}",
+    "waitress": "django raft http --users users.json --bind 127.0.0.1:{port}",
     "gunicorn": "gunicorn --bind 127.0.0.1:{port} django.core.wsgi:get_wsgi_application()",
     "gevent": "django raft serve -- {python} -m gunicorn -k gevent --bind 127.0.0.1:{port} "
     "django.core.wsgi:get_wsgi_application()",

@@ -10,7 +10,12 @@ from typing import Any, NamedTuple
 from wsgiref.util import FileWrapper
 
 from django_raftsqlite.http.api import Api
+from django_raftsqlite.http.users import Users
 from django_raftsqlite.http.wsgi import application
+from django_raftsqlite.node.api import NodeConfig
+
+ANYONE = Path(__file__).with_name("anyone.json")
+"""A users file that grants everything without a login."""
 
 
 class Answer(NamedTuple):
@@ -77,6 +82,11 @@ class Client:
         (result,) = self.post("/db/query", sql).results
         assert "error" not in result, result
         return result.get("values", [])
+
+
+def open_api(config: NodeConfig, backups: Path | None = None) -> Api:
+    """Return an API that grants everything without a login."""
+    return Api("default", config, Users(ANYONE), backups)
 
 
 def users_file(folder: Path, *users: Mapping[str, Any]) -> Path:

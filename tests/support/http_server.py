@@ -15,6 +15,7 @@ from tests.process.cluster import node_site, wait_until
 from tests.support.ports import free_range
 
 from .deadlines import scaled
+from .http_client import ANYONE
 
 TIMEOUT = scaled(20.0)
 
@@ -26,7 +27,10 @@ class HTTPServer:
     may be killed and restarted at the same address.
     """
 
-    def __init__(self, folder: Path, bind: str | None = None, settings: Mapping[str, Any] | None = None) -> None:
+    def __init__(
+        self, folder: Path, bind: str | None = None, settings: Mapping[str, Any] | None = None, users: Path = ANYONE
+    ) -> None:
+        self._users = str(users)
         self._bind = bind or f"127.0.0.1:{free_range(1)}"
         self._site = node_site(settings or {"NAME": str(folder / "db.sqlite3")}, deadline=20)
         self.port = 0
@@ -46,7 +50,7 @@ class HTTPServer:
 
     def start(self) -> None:
         """Start the server process without waiting for the server to listen."""
-        self._site.start("raft", "http", "--bind", self._bind)
+        self._site.start("raft", "http", "--bind", self._bind, "--users", self._users)
 
     @property
     def pid(self) -> int:

@@ -17,6 +17,12 @@ from ...node.registry import open_node
 from ..arguments import Verbs, add_database
 from ..context import Context
 
+NO_USERS = (
+    "--users FILE is missing. Without a login, every user of this machine could read and change the database. Write "
+    '[{"username": "eva", "password": "A SECRET", "perms": ["all"]}] into users.json, run `chmod 600 users.json`, '
+    "and add --users users.json"
+)
+
 
 def add(verbs: Verbs) -> None:
     parser = verbs.add_parser("http", help="serve rqlite's HTTP API, until SIGTERM or SIGINT")
@@ -28,9 +34,7 @@ def add(verbs: Verbs) -> None:
         metavar="URL",
         help="where clients reach this server, as /nodes reports it on every member; default: the --bind address",
     )
-    parser.add_argument(
-        "--users", metavar="FILE", help="users and permissions, in rqlite's -auth format; default: no authentication"
-    )
+    parser.add_argument("--users", metavar="FILE", help="users and permissions, in rqlite's -auth format; required")
     parser.add_argument(
         "--allow-load",
         metavar="DIRECTORY",
@@ -46,14 +50,16 @@ def run(context: Context) -> None:
     from ...http.wsgi import make_server  # noqa: PLC0415
 
     alias, config, options = context.alias, context.config, context.options
-    host, port = _address(options["bind"], alone=options["users"] is None)
+    host, port = _address(options["bind"])
     given = None if options["advertise"] is None else _url(options["advertise"])
     backups = None if options["allow_load"] is None else Path(options["allow_load"]).absolute()
     if backups is not None and not backups.is_dir():
         raise CommandError(f"--allow-load: there is no directory {backups}")
+    if options["users"] is None:
+        raise CommandError(NO_USERS)
     config = dataclasses.replace(config, reluctant=False)
     try:
-        api = Api(alias, config, None if options["users"] is None else Users(Path(options["users"])), backups)
+        api = Api(alias, config, Users(Path(options["users"])), backups)
         open_node(config).backend()
         server = make_server(api, host, port, loads=backups is not None)
     except ImportError as error:
@@ -99,16 +105,11 @@ def _url(text: str) -> str:
     return url
 
 
-def _address(text: str, *, alone: bool) -> tuple[str, int]:
-    """Return the host and the port. With ``alone``, only a loopback address is accepted. Raises CommandError."""
+def _address(text: str) -> tuple[str, int]:
+    """Return the host and the port. Raises CommandError."""
     host, _, port = text.rpartition(":")
     host = host.strip("[]")
     fault = parse_address(text) if port != "0" else None
     if isinstance(fault, str) or not host:
         raise CommandError(f"--bind {text}: write HOST:PORT, such as 127.0.0.1:4001")
-    if alone and not is_loopback(host):
-        raise CommandError(
-            f"--bind {text}: without --users FILE, anyone who can reach this port could read and change the"
-            " database. Pass a users file, or bind to 127.0.0.1"
-        )
     return host, int(port)

@@ -27,13 +27,12 @@ from shop.models import Product
 from django_raftsqlite import changes
 from django_raftsqlite.changes import Unwatch, Watch, follow
 from django_raftsqlite.gateway import gateway
-from django_raftsqlite.http.api import Api
 from django_raftsqlite.metrics import exposition
 from django_raftsqlite.migrating import watches
 from django_raftsqlite.sqlite.determinism.connections import open_writer
 from django_raftsqlite.sqlite.replay.inserts import Inserts
 from tests.support import random_migrations as generated
-from tests.support.http_client import Client
+from tests.support.http_client import Client, open_api
 from tests.support.migrations import begin, migrate, sql
 from tests.support.projects import block, command
 from tests.support.seeds import choose_seed
@@ -134,7 +133,7 @@ def test_transactions_on_a_watched_table_run_side_by_side_and_report_in_commit_o
 def test_the_http_api_writes_through_our_triggers_and_no_client_passes_for_one(state):
     index = migrations.AddIndex("row", GinIndex(fields=["doc"], name="by_doc"))
     state = migrate(state, migrations.AddField("row", "doc", models.JSONField(null=True)), index)
-    row, client = state.apps.get_model("place.Row"), Client(Api("default", gateway("default").config))
+    row, client = state.apps.get_model("place.Row"), Client(open_api(gateway("default").config))
     news(row)
     named = "raftsqlite_changes_on_insert_place_row"
     insert, update, large, posing = client.execute(

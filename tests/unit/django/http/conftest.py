@@ -8,10 +8,9 @@ from pathlib import Path
 import pytest
 from django.db.backends.sqlite3._functions import register
 
-from django_raftsqlite.http.api import Api
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.registry import close_node, open_node
-from tests.support.http_client import Client
+from tests.support.http_client import Client, open_api
 
 
 @pytest.fixture(scope="package")
@@ -40,7 +39,7 @@ def backups(tmp_path: Path) -> Path:
 @pytest.fixture
 def client(node_config: NodeConfig, backups: Path) -> Iterator[Client]:
     """A client without a name; the tables that it leaves are dropped, including those that ANALYZE has made."""
-    client = Client(Api("default", node_config, backups=backups))
+    client = Client(open_api(node_config, backups))
     yield client
     tables = client.rows(
         "SELECT type, name FROM sqlite_schema WHERE type IN ('table', 'view') AND name <> 'sqlite_sequence'"

@@ -17,12 +17,12 @@ from django_raftsqlite.http.api import Api
 from django_raftsqlite.http.users import Users
 from django_raftsqlite.keys import Namespace
 from django_raftsqlite.node.process import ProcessNode
-from tests.support.http_client import Client, users_file
+from tests.support.http_client import Client, open_api, users_file
 
 
 @pytest.fixture
 def api(database: Any) -> Api:
-    return Api("default", configure("default", connections["default"].settings_dict).node)
+    return open_api(configure("default", connections["default"].settings_dict).node)
 
 
 @pytest.mark.parametrize(

@@ -30,7 +30,7 @@ from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.registry import open_node
 from django_raftsqlite.sqlite.entry import Result
 from tests.support import nodes
-from tests.support.http_client import Client, users_file
+from tests.support.http_client import Client, open_api, users_file
 
 pytestmark = pytest.mark.slow
 
@@ -534,7 +534,7 @@ def test_a_select_without_an_end_is_ended(client: Client, monkeypatch: pytest.Mo
 
 
 def test_loading_is_off_unless_a_folder_for_backups_is_named(node_config: NodeConfig) -> None:
-    answer = Client(Api("default", node_config)).ask("POST", "/db/load", b"CREATE TABLE t(x)")
+    answer = Client(open_api(node_config)).ask("POST", "/db/load", b"CREATE TABLE t(x)")
     assert answer.status == 403 and b"--allow-load" in answer.body
 
 

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from django_raftsqlite.http import wsgi
-from django_raftsqlite.http.api import Api
 from django_raftsqlite.node.api import NodeConfig
+from tests.support.http_client import open_api
 
 pytest.importorskip("waitress", reason="the extra http is not installed")
 
@@ -32,7 +32,7 @@ def connect(
 
     monkeypatch.setattr(wsgi, "MOST_CONNECTIONS", 4)  # the server itself has two
     monkeypatch.setattr(wsgi, "SILENCE_SECONDS", silence)
-    server = wsgi.make_server(Api("default", node_config), "127.0.0.1", 0, loads=False)
+    server = wsgi.make_server(open_api(node_config), "127.0.0.1", 0, loads=False)
     thread = threading.Thread(target=server.run)
     thread.start()
     opened: list[socket.socket] = []

@@ -7,9 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.http.api import Api
 from django_raftsqlite.node.registry import close_node
-from tests.support.http_client import Client
+from tests.support.http_client import Client, open_api
 from tests.support.nodes import InProcessNodes, cluster
 
 pytestmark = pytest.mark.slow
@@ -20,7 +19,7 @@ def clients(tmp_path: Path) -> Iterator[list[Client]]:
     with cluster(tmp_path, 3, durable=False) as nodes:
         assert isinstance(nodes, InProcessNodes)
         nodes.leader()
-        yield [Client(Api("default", config)) for config in nodes.configs]
+        yield [Client(open_api(config)) for config in nodes.configs]
         for config in nodes.configs:
             close_node(config.name)
 

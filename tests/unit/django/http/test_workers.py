@@ -15,10 +15,9 @@ from django.utils.module_loading import import_string
 from django_raftsqlite.gateway import Gateway
 from django_raftsqlite.http import answers, limits, workers
 from django_raftsqlite.http.addresses import Advertised, urls_of
-from django_raftsqlite.http.api import Api
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.registry import close_node
-from tests.support.http_client import Client
+from tests.support.http_client import Client, open_api
 
 pytestmark = pytest.mark.slow
 
@@ -130,7 +129,7 @@ def test_a_worker_has_the_functions_that_the_settings_name_and_keeps_what_they_l
     registrars = (import_string("project_functions.register"),)
     config = NodeConfig(tmp_path / "db", "localhost", ("localhost",), durable=False, registrars=registrars)
     try:
-        client = Client(Api("default", config))
+        client = Client(open_api(config))
         first = client.rows("SELECT pid()")
         assert client.rows("SELECT times(2)") == [[6]]
         assert client.rows("SELECT pid()") == first
