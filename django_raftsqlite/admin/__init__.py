@@ -27,7 +27,7 @@ from ..verdict import Verdict, judge
 from ..web.access import APP, MODEL
 from ..web.access import CHANGE as MAY_ACT
 from ..web.access import VIEW as MAY_LOOK
-from ..web.leaderless import seen_without_a_leader
+from ..web.leaderless import needs_no_leader, offers_login
 from .actions import ACTIONS, Action, ActionFailed
 from .picture import Picture, broken, picture
 
@@ -62,7 +62,8 @@ class RaftAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         name = f"{APP}_{MODEL}"
 
         def shown(view: Any) -> Any:
-            return seen_without_a_leader(wrap(never_cache(require_safe(view))), self.admin_site.has_permission)
+            for_staff = wrap(never_cache(require_safe(view)))
+            return needs_no_leader(offers_login(for_staff, self.admin_site.has_permission))
 
         return [
             path("", shown(self.page), name=f"{name}_changelist"),

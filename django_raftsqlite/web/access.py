@@ -16,7 +16,6 @@ from functools import wraps
 from typing import Any
 
 from django.conf import settings
-from django.db import Error
 from django.http import HttpRequest, HttpResponse
 from django.utils.module_loading import import_string
 
@@ -39,18 +38,18 @@ def tokens() -> list[str]:
 
 
 def may_look(request: HttpRequest) -> bool:
-    """Whether this request may see status and metrics. Raises ImportError for a wrong RAFTSQLITE_STATUS_ACCESS."""
+    """Whether this request may see status and metrics.
+
+    Raises ImportError for a wrong RAFTSQLITE_STATUS_ACCESS, and django.db.Error if the user cannot be read.
+    """
     scheme, _, token = request.headers.get("Authorization", "").partition(" ")
     if scheme.lower() == "bearer" and any(hmac.compare_digest(token.strip().encode(), t.encode()) for t in tokens()):
         return True
     rule = getattr(settings, "RAFTSQLITE_STATUS_ACCESS", None)
     if rule is not None:
         return bool((import_string(rule) if isinstance(rule, str) else rule)(request))
-    try:
-        user: Any = getattr(request, "user", None)
-        return user is not None and user.is_active and user.is_staff and user.has_perm(VIEW)
-    except Error:
-        return False  # who it is cannot be read from a database that does not serve
+    user: Any = getattr(request, "user", None)
+    return user is not None and user.is_active and user.is_staff and user.has_perm(VIEW)
 
 
 def guarded(view: View) -> View:

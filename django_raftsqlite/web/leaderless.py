@@ -1,4 +1,7 @@
-"""Helpers for the staff's pages on the cluster, which must answer even if there is no leader."""
+"""Helpers for the staff's pages on the cluster, which say what to do if there is no leader.
+
+They read their user at the site's own level, so a machine that is cut off lets in nobody who has been dismissed.
+"""
 
 from __future__ import annotations
 
@@ -10,9 +13,7 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import Error, transaction
 from django.http import HttpRequest, HttpResponse
-from django.template.response import TemplateResponse
 
-from ..consistency import reads
 from ..status import aliases, has_leader, node_status
 from .access import View
 
@@ -23,43 +24,40 @@ ADVICE = (
 
 
 def needs_no_leader(view: View) -> View:
-    """Make a view read its user from this node's file, whatever the settings demand."""
+    """Wrap a view so that only the reading of its user may need a leader, and answer 503 if that fails.
 
-    @wraps(view)
-    def local(request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
-        if settings.SESSION_SAVE_EVERY_REQUEST and lacks_leader():
-            keep_session(request)
-        with reads("local"):
-            return view(request, *args, **kwargs)
-
-    return outside_transactions(local)
-
-
-def seen_without_a_leader(view: View, may_see: Callable[[HttpRequest], bool]) -> View:
-    """Wrap a view so that logged-in users see it even without a leader; others get advice.
-
-    The view reads this node's own state, whatever the settings demand, runs outside of a transaction, and does not
-    save the session. ``may_see`` decides whether a user can skip the login.
+    The view runs outside of a transaction, and saves the session only if there is a leader.
     """
 
     @wraps(view)
-    def see(request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
-        leaderless = lacks_leader()
-        if leaderless:
+    def answer(request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
+        if settings.SESSION_SAVE_EVERY_REQUEST and lacks_leader():
             keep_session(request)
-        with reads("local"):
-            try:
-                if not leaderless or may_see(request):
-                    response = view(request, *args, **kwargs)
-                    if isinstance(response, TemplateResponse):  # Django runs the context processors only later.
-                        response.render = reads("local")(response.render)  # type: ignore[method-assign]
-                    return response
-                why = "The cluster has no leader at the moment, so you cannot log in."
-            except Error as error:
-                why = f"Your session cannot be read from the database at the moment: {error}."
-        return HttpResponse(ADVICE.format(why=why), status=503, content_type="text/plain; charset=utf-8")
+        try:
+            return view(request, *args, **kwargs)
+        except Error as error:
+            keep_session(request)
+            return _advice(f"Your session cannot be read from the database at the moment: {error}.")
 
-    return outside_transactions(see)
+    return outside_transactions(answer)
+
+
+def offers_login(view: View, is_logged_in: Callable[[HttpRequest], bool]) -> View:
+    """Wrap a view that sends strangers to a login page, so that they get advice while nobody can log in."""
+
+    @wraps(view)
+    def answer(request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
+        if lacks_leader():
+            keep_session(request)
+            if not is_logged_in(request):
+                return _advice("The cluster has no leader at the moment, so you cannot log in.")
+        return view(request, *args, **kwargs)
+
+    return answer
+
+
+def _advice(why: str) -> HttpResponse:
+    return HttpResponse(ADVICE.format(why=why), status=503, content_type="text/plain; charset=utf-8")
 
 
 def outside_transactions(view: View) -> View:

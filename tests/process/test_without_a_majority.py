@@ -55,7 +55,7 @@ print(*(answer.status_code for answer in answers))
 """
 
 
-def test_staff_see_the_cluster_and_the_runbooks_line_brings_the_other_pages_back(tmp_path):
+def test_no_user_is_believed_until_the_runbooks_line_brings_the_pages_back(tmp_path):
     peers = [f"127.0.0.1:{port}" for port in free_ports(2)]
     options = {"peers": peers, "secret": SECRET, "compatibility": "postgresql"}
     settings = SETTINGS + blocks("whole-stack.md", "python")[0]
@@ -71,7 +71,7 @@ def test_staff_see_the_cluster_and_the_runbooks_line_brings_the_other_pages_back
         wait_until("both nodes run", lambda: len(list(tmp_path.glob("*/db.sqlite3"))) == 2, 60)
         visit = VISIT.format(session=on_survivor(LOG_IN))
         node.close()
-        assert on_survivor(visit) == "503 503 200 200 200 200"
+        assert on_survivor(visit) == "503 503 503 503 503 200"
         (line,) = blocks("runbook.md", "python")
         site.append("settings.py", line)
         assert on_survivor(visit) == "503 200 200 200 200 200"

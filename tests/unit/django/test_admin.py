@@ -175,25 +175,28 @@ def lose_the_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     def fails(*_: Any, **__: Any) -> Any:
         raise Unavailable("no leader is known", "no leader")
 
-    for name in ("submit", "begin", "read_barrier", "limit_staleness"):
+    for name in ("submit", "begin", "read_barrier", "await_current", "limit_staleness"):
         monkeypatch.setattr(ProcessNode, name, fails)
     status = ProcessNode.status
     monkeypatch.setattr(ProcessNode, "status", lambda node: {**status(node), "leader": None})
 
 
 @pytest.mark.parametrize("url", [URL, f"{URL}default/", f"{URL}default/live/"])
-def test_without_a_leader_who_is_logged_in_sees_the_page(
+def test_without_a_leader_only_a_site_with_local_reads_believes_who_is_logged_in(
     people: dict[str, Client], monkeypatch: pytest.MonkeyPatch, url: str
 ) -> None:
-    """Whatever the settings demand of reads, sessions and requests."""
+    """Whatever the settings demand of sessions and requests."""
     sessions = {"SESSION_ENGINE": "django.contrib.sessions.backends.db", "SESSION_SAVE_EVERY_REQUEST": True}
     with override_settings(**sessions):
         people[LOOKER].force_login(User.objects.get(username=LOOKER))
     lose_the_leader(monkeypatch)
     monkeypatch.setitem(connections.settings["default"], "ATOMIC_REQUESTS", True)
     monkeypatch.setattr(connection, "transaction_mode", "IMMEDIATE", raising=False)
-    with reads("leader"), override_settings(**sessions):
-        response = people[LOOKER].get(url)
+    with override_settings(**sessions):
+        refused = people[LOOKER].get(url)
+        with reads("local"):
+            response = people[LOOKER].get(url)
+    assert refused.status_code == 503 and "manage.py raft status" in text_of(refused)
     assert response.status_code == 200
     assert "No leader is reachable" in text_of(response)
 

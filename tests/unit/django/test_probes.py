@@ -9,8 +9,10 @@ from unittest.mock import Mock
 
 import pytest
 from django.contrib.auth.models import AnonymousUser, User
+from django.db import OperationalError
 from django.test import Client, RequestFactory
 from django.urls import reverse
+from django.utils.functional import SimpleLazyObject
 
 from django_raftsqlite import status as readiness
 from django_raftsqlite import views
@@ -200,17 +202,14 @@ def test_a_rule_of_ones_own_stands_in_the_place_of_staff(database: Any, options:
     assert get(views.status, **{"X-Inside": "yes"}).status_code == 200
 
 
-def test_a_user_that_cannot_be_read_is_a_stranger(database: Any) -> None:
-    class Unreadable:
-        @property
-        def user(self) -> Any:
-            from django.db import OperationalError
+@pytest.mark.parametrize("view", [views.status, views.metrics])
+def test_a_user_that_cannot_be_read_gets_advice_and_no_status(database: Any, view: Any) -> None:
+    def unreadable() -> Any:
+        raise OperationalError("this node is suspect")
 
-            raise OperationalError("this node is suspect")
-
-        headers: dict[str, str] = {}
-
-    assert may_look(Unreadable()) is False  # type: ignore[arg-type]
+    response = get(view, user=SimpleLazyObject(unreadable))
+    assert response.status_code == 503
+    assert b"this node is suspect" in response.content and b"manage.py raft status" in response.content
 
 
 # status
