@@ -43,10 +43,13 @@ from .schema import DatabaseSchemaEditor
 from .sqlite import forking
 from .sqlite.text import cached_if_short
 from .validation import DatabaseValidation
+from .web.shared_folders import guard_storages
 
 __all__ = ["CursorWrapper", "Database", "DatabaseWrapper", "driver_style"]
 
 Database = dbapi
+
+guard_storages()
 
 # Django's parsers, which take a little more than ISO 8601; the tables are the driver's own.
 for _declared, _parse in (

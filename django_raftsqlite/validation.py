@@ -59,6 +59,7 @@ def check_settings(
     found += moving.of_comparisons(configurations)
     found += migrations.of_skipped(configurations)
     found += site.of_storages()
+    found += site.of_uploads(configurations)
     found += site.of_migrate(configurations)
     found += compatibility.of_constraints(configurations)
     found += compatibility.of_decimals(configurations)
@@ -72,7 +73,7 @@ def check_deployment(
 ) -> Messages:
     """The additional checks of ``manage.py check --deploy``, which ask running nodes."""
     configurations = _configurations()
-    found = [*settings.of_deployment(configurations), *site.of_uploads(configurations)]
+    found = list(settings.of_deployment(configurations))
     for alias, configuration in configurations.items():
         status = node.status_of(configuration.node)
         if status is not None and not caches.only_caches(alias):

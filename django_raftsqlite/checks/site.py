@@ -4,24 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from pathlib import Path
 
 from django.conf import settings
 from django.contrib.sessions.middleware import SessionMiddleware
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
-from django.core.files.storage import FileSystemStorage
 from django.core.management import get_commands, load_command_class
 from django.db import connections
 from django.utils.module_loading import import_string
 
-from ..common.addresses import is_loopback, split_address
 from ..configuration import Configuration, configure
 from ..configuration.purposes import may_be_ours
 from ..middleware import SessionConsistencyMiddleware
-from ..node.start.members_file import is_alone
+from ..status import has_leader
+from ..web.shared_folders import SHARING_ADVICE, upload_folders
 from .caches import is_a
-from .settings import NETWORK_FILE_SYSTEMS, file_system_of
+from .node import status_of
 
 PACKAGE = "django_raftsqlite"
 IN_A_COOKIE = "django.contrib.sessions.backends.signed_cookies"
@@ -64,21 +62,12 @@ def of_migrate(configurations: Mapping[str, Configuration]) -> Iterator[checks.C
 
 
 def of_uploads(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:
-    """Warn if uploads go to a local disk, although the database is on several machines."""
-    storage = settings.STORAGES.get("default", {})
-    folder = storage.get("OPTIONS", {}).get("location") or settings.MEDIA_ROOT
-    if not folder or not is_a(storage.get("BACKEND", ""), FileSystemStorage):
-        return
-    nodes = [each.node for each in configurations.values() if not each.node.closed and not is_alone(each.node)]
-    spread = any(not is_loopback(split_address(node.address)[0]) for node in nodes)
-    kind = file_system_of(Path(folder)) or ""
-    if spread and kind not in NETWORK_FILE_SYSTEMS and not kind.startswith("fuse"):
-        yield checks.Warning(
-            f"Uploads are stored in {folder} (MEDIA_ROOT), on this machine's disk: the other machines will have "
-            "the database rows, but not the files.",
-            hint='Give STORAGES["default"] a storage that all machines share, such as GroupStorage (docs/files.md).',
-            id="raftsqlite.W019",
-        )
+    """Refuse FileFields on a folder that the machines do not share. Only a running cluster shows that."""
+    fields = {(each.path, each.alias): each for each in upload_folders() if each.field is not None}
+    for folder in fields.values():
+        status = status_of(configurations[folder.alias].node) if folder.alias in configurations else None
+        if status is not None and has_leader(status) and (fault := folder.fault()) is not None:
+            yield checks.Error(fault, hint=SHARING_ADVICE, id="raftsqlite.E019")
 
 
 def of_storages() -> Iterator[checks.CheckMessage]:

@@ -1,1 +1,1 @@
-"""What the package does in a web server: opening the nodes at its start, and deciding who may see their status."""
+"""What the package does in a web server: opening the nodes, and guarding their status and the uploads."""
