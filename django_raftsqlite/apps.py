@@ -1,7 +1,6 @@
 """The Django app: commands, system checks and the admin page. It also opens the nodes when a web server starts."""
 
 from django.apps import AppConfig
-from django.core import checks
 
 __all__ = ["RaftSQLiteConfig"]
 
@@ -15,12 +14,11 @@ class RaftSQLiteConfig(AppConfig):
 
     def ready(self) -> None:
         from .management.local.second_terminal import use_running_cluster  # noqa: PLC0415
-        from .validation import check_deployment, check_settings  # noqa: PLC0415
+        from .validation import register_checks  # noqa: PLC0415
         from .web.serving import open_nodes_of_servers  # noqa: PLC0415 - after the settings
         from .web.shared_folders import guard_storages  # noqa: PLC0415
 
         use_running_cluster()
-        checks.register(check_settings)
-        checks.register(check_deployment, deploy=True)
+        register_checks()
         guard_storages()
         open_nodes_of_servers()

@@ -38,17 +38,19 @@ from .introspection import DatabaseIntrospection
 from .node.api import NodeConfig
 from .node.registry import open_node
 from .operations import DatabaseOperations
+from .postgresql.agreement import check_read, check_write
 from .retrying import check_statement
 from .schema import DatabaseSchemaEditor
 from .sqlite import forking
-from .sqlite.text import cached_if_short
-from .validation import DatabaseValidation
+from .sqlite.text import cached_if_short, statements
+from .validation import DatabaseValidation, register_checks
 from .web.shared_folders import guard_storages
 
 __all__ = ["CursorWrapper", "Database", "DatabaseWrapper", "driver_style"]
 
 Database = dbapi
 
+register_checks()
 guard_storages()
 
 # Django's parsers, which take a little more than ISO 8601; the tables are the driver's own.
@@ -211,7 +213,9 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
             self.behind = str(error)
 
     def create_cursor(self, name: str | None = None) -> CursorWrapper:  # noqa: ARG002 - Django's signature
-        return self.connection.cursor(factory=CursorWrapper)
+        cursor: CursorWrapper = self.connection.cursor(factory=CursorWrapper)
+        cursor.wrapper = self
+        return cursor
 
     def chunked_cursor(self) -> utils.CursorWrapper:
         cursor = self.cursor()
@@ -360,17 +364,29 @@ class CursorWrapper(dbapi.Cursor):
     A literal ``%s`` in a query with parameters is written ``%%s``.
     """
 
+    wrapper: DatabaseWrapper | None = None
+    """Django's connection, whose setup the database must have."""
+
     def execute(self, query: str, params: Any = None) -> CursorWrapper:
         check_statement(self.connection, query, params)
+        check_write(self.wrapper, query)
         super().execute(*driver_style(query, params))
+        check_read(self.wrapper, query)
         return self
 
     def executemany(self, query: str, param_list: Iterable[Any]) -> CursorWrapper:
+        check_write(self.wrapper, query)
         # A generator may be given: the first parameters are looked at and put back.
         remaining = (check_statement(self.connection, query, params) for params in param_list)
         first = next(remaining, None)
         converted, _ = driver_style(query, () if first is None else first)
         super().executemany(converted, () if first is None else chain((first,), remaining))
+        return self
+
+    def executescript(self, sql_script: str, /) -> CursorWrapper:
+        for statement in statements(sql_script) if isinstance(sql_script, str) else ():
+            check_write(self.wrapper, statement)
+        super().executescript(sql_script)
         return self
 
 

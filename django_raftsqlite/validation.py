@@ -39,6 +39,12 @@ class DatabaseValidation(BaseDatabaseValidation):
         return found
 
 
+def register_checks() -> None:
+    """Add the checks to Django's. The backend does that too, for a project without the app."""
+    checks.register(check_settings)
+    checks.register(check_deployment, deploy=True)
+
+
 def check_settings(
     databases: Sequence[str] | None = None,
     **kwargs: Any,  # noqa: ARG001 - Django's signature
@@ -60,7 +66,6 @@ def check_settings(
     found += migrations.of_skipped(configurations)
     found += site.of_storages()
     found += site.of_uploads(configurations)
-    found += site.of_migrate(configurations)
     found += compatibility.of_constraints(configurations)
     found += compatibility.of_decimals(configurations)
     found += contrib.of_models(configurations)

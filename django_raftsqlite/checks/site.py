@@ -1,4 +1,4 @@
-"""System checks of the project's other settings: its middleware, its commands and its storages."""
+"""System checks of the project's other settings: its middleware and its storages."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from django.conf import settings
 from django.contrib.sessions.middleware import SessionMiddleware
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
-from django.core.management import get_commands, load_command_class
 from django.db import connections
 from django.utils.module_loading import import_string
 
@@ -21,7 +20,6 @@ from ..web.shared_folders import SHARING_ADVICE, upload_folders
 from .caches import is_a
 from .node import status_of
 
-PACKAGE = "django_raftsqlite"
 IN_A_COOKIE = "django.contrib.sessions.backends.signed_cookies"
 
 LARGE = 10 * 10**9
@@ -41,23 +39,6 @@ def of_middleware(configurations: Mapping[str, Configuration]) -> Iterator[check
             "session, such as a login, the user's next request may see the old session on another machine.",
             hint=f'Move it to the top: MIDDLEWARE.insert(0, "{settings.MIDDLEWARE[ours]}").',
             id="raftsqlite.W018",
-        )
-
-
-def of_migrate(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:
-    """Warn if another application's ``migrate`` hides the one that takes the cluster's lock."""
-    owner = get_commands()["migrate"]
-    if not configurations or owner == PACKAGE:
-        return
-    if not any(
-        kind.__module__.startswith(f"{PACKAGE}.") for kind in type(load_command_class(owner, "migrate")).__mro__
-    ):
-        yield checks.Warning(
-            f'The migrate command of "{owner}" hides that of "{PACKAGE}", so migrations run without the cluster\'s '
-            "lock, and two processes may apply the same one.",
-            hint=f'List "{PACKAGE}" before "{owner}" in INSTALLED_APPS. That application\'s command then runs under '
-            "the lock.",
-            id="raftsqlite.W040",
         )
 
 
