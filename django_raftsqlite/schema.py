@@ -21,6 +21,7 @@ from .migrating.declarations import require_fields
 from .migrating.dropping import drop_references, drop_views, dropping_columns
 from .migrating.foreign_keys import WrittenTables, cascading
 from .migrating.in_place import InPlace
+from .migrating.losses import RefusingLosses
 from .migrating.rebuild import Participant, Rebuild
 from .migrating.sequences import with_sequences
 from .migrating.skipping import Skipper
@@ -50,13 +51,13 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
     """
 
     written: WrittenTables | None = None
-    keeps_undeclared = False
-    """Whether a rebuild keeps the columns, constraints, indexes and triggers that the model does not declare."""
+    drops_dependents = False
+    """Whether a deleted model takes along the views and foreign keys that need its table, as on PostgreSQL."""
     skips_foreign_sql = False
     """Whether a migration may get past SQL that only PostgreSQL understands."""
     being_removed: frozenset[str] = frozenset()
-    """The name of the constraint that the running rebuild is meant to drop."""
-    _participants: tuple[type[Participant], ...] = (KeepingWatches, KeepingUndeclared, KeepingEntries)
+    """The names of the constraints and indexes that the running rebuild is meant to drop or redefine."""
+    _participants: tuple[type[Participant], ...] = (RefusingLosses, KeepingWatches, KeepingUndeclared, KeepingEntries)
     """What takes part in each rebuild, from the outermost to the innermost."""
     _rebuild: Rebuild | None = None
     _missing_companions: list[Companion] | None = None
@@ -158,7 +159,7 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
 
     def remove_field(self, model, field):
         with self.one_transaction():
-            if self.keeps_undeclared and not self.collect_sql and self.column_type(field):
+            if not self.collect_sql and self.column_type(field):
                 Undeclared(self, model, [field]).drop_users_of(field)
             if not InPlace(self).remove_field(model, field):
                 super().remove_field(model, field)
@@ -185,12 +186,12 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
         differs = (old.db_index, old.db_check(self.connection)) != (new.db_index, new.db_check(self.connection))
         is_declared = any(each is new for each in model._meta.local_fields)  # only a migration has such a model
         is_rebuilt = any(each.remote_field and each.db_constraint for each in (old, new))
-        if self.keeps_undeclared and differs and is_declared and not is_rebuilt:
+        if differs and is_declared and not is_rebuilt:
             self.alter_field(model, old, new)
 
     def _room_for(self, model: Any, field: Any, *former: Any) -> AbstractContextManager[None]:
         """Return the context in which a field takes its column, though an undeclared column may have that name."""
-        if self.keeps_undeclared and not self.collect_sql and self.column_type(field):
+        if not self.collect_sql and self.column_type(field):
             return Undeclared(self, model, former).room_for(field)
         return nullcontext()
 
@@ -201,7 +202,7 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
 
     def delete_model(self, model, handle_autom2m=True):
         super().delete_model(model, handle_autom2m)
-        if self._rebuild is None and self.keeps_undeclared and not self.collect_sql:
+        if self._rebuild is None and self.drops_dependents and not self.collect_sql:
             drop_views(self, strip_quotes(model._meta.db_table))
             self._deleted_tables += (strip_quotes(model._meta.db_table),)
 

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
-from django.db import OperationalError
+from django.db import NotSupportedError, OperationalError
 
 from ..sqlite.sql.create_table import Clause
 from ..sqlite.text import folded, quoted, tokens, without_comments
@@ -50,8 +50,7 @@ def dropping_columns(editor: Any, execute: Callable[..., Any], sql: str, params:
 def _release(editor: Any, table: Table, column: str) -> None:
     """Drop the indexes and constraints that need a column."""
     users = needing(editor, table, column)
-    parts = [part for part in users.parts if part.kind == "index" or part.is_ours or editor.keeps_undeclared]
-    drop_parts(editor, parts, column)
+    drop_parts(editor, users.parts, column)
     constraints = [clause for clause in users.clauses if not clause.is_computed]
     keys = [clause for clause in table.clauses if clause.column == column and clause.kind in {"PRIMARY", "UNIQUE"}]
     _drop_clauses(editor, table.name, constraints + keys)
@@ -65,7 +64,16 @@ def needs(column: str) -> str:
 
 
 def drop_parts(editor: Any, parts: Sequence[Part], column: str) -> None:
-    """Drop the indexes and triggers that need a column, and name those that a person has written."""
+    """Drop the indexes that need a column, and name those that a person has written.
+
+    Raise NotSupportedError for a project's trigger, which may do much that has nothing to do with the column.
+    """
+    for part in parts:
+        if part.kind == "trigger" and not part.is_ours:
+            raise NotSupportedError(
+                f"The column {column} of {part.table} is not removed, because the trigger {part.name} needs it. "
+                "Earlier in the migration, drop the trigger with RunSQL, and create it again without the column."
+            )
     for part in parts:
         editor.execute(f"DROP {part.kind.upper()} {quoted(part.name)}", None)
         if not part.is_ours and not BY_DJANGO.fullmatch(part.sql):

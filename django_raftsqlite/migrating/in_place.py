@@ -203,7 +203,7 @@ class InPlace:
         query = "SELECT name FROM pragma_table_xinfo(?1) UNION SELECT name FROM pragma_index_list(?1)"
         taken = {name for (name,) in self._editor.look_up(query, model._meta.db_table)}
         is_free = taken.isdisjoint({field.column, *self._indexes(model, field)})
-        return self._editor.keeps_undeclared and is_free and self._is_large(model)
+        return is_free and self._is_large(model)
 
     def _keeps_expressions(self, model: Any, new: Any) -> bool:
         """Return whether the table's conditions and expressions have the same SQL with the changed field.
@@ -233,7 +233,7 @@ class InPlace:
     def _may_skip_rebuild(self, model: Any, *, without: Any = None, instead: Any = None) -> bool:
         """Return whether the table is as a rebuild would leave it, apart from the change itself.
 
-        A rebuild drops triggers and whatever else the model does not declare, and gives indexes the names that follow
+        A rebuild fires no triggers, marks what the model does not declare, and gives indexes the names that follow
         from the present columns. Later migrations may rely on that. ``without`` is a field that the table does not
         have yet, and ``instead`` one that replaces the model's field of that name.
         """
@@ -252,7 +252,7 @@ class InPlace:
         wanted = {(field.column, not field.null and not field.generated) for field in fields.values()}
         others = {name for name, _ in columns - wanted}
         # A rebuild would keep other columns too. It marks them, which is worth its time only for a small table.
-        if not wanted <= columns or (others and not (editor.keeps_undeclared and self._is_large(model))):
+        if not wanted <= columns or (others and not self._is_large(model)):
             return False
         declared = {name for field in fields.values() for name in self._indexes(model, field)}
         with without_stale(model):

@@ -58,6 +58,8 @@ class Rebuild:
     ) -> None:
         self.editor, self.model, self.table = editor, model, strip_quotes(model._meta.db_table)
         self.created, self.deleted, self.altered = created, deleted, altered
+        self.given_up: set[str] = set(editor.being_removed)  # the indexes and constraints that are meant to go
+        self.order: list[str] = []  # the columns that must come first, if their places matter
         self._steps = ["create", "copy", "drop", "rename"]
         self._participants: list[Participant] = [each(self) for each in editor._participants]
         self._added: list[Clause] = []
@@ -77,8 +79,12 @@ class Rebuild:
 
     def definition(self, sql: str) -> str:
         """Return the model's `CREATE TABLE` with the participants' clauses."""
+        if not (self._added or self.order):
+            return sql
         head, _, options = split(sql)
-        return f"{head}({joined([*clauses_of(sql), *self._added])}){options}" if self._added else sql
+        places: dict[str | None, int] = {column: place for place, column in enumerate(self.order)}
+        clauses = sorted([*clauses_of(sql), *self._added], key=lambda each: places.get(each.column, len(places)))
+        return f"{head}({joined(clauses)}){options}"
 
     # ---- what Django's procedure calls
 

@@ -1,6 +1,6 @@
-"""Keeps or names the parts of a table that its model does not declare, such as an index that ``RunSQL`` made.
+"""Keeps the parts of a table that its model does not declare, such as an index that ``RunSQL`` made.
 
-Django's rebuild of a table drops them all. PostgreSQL never rebuilds a table, so its migrations expect them to stay.
+Django's rebuild of a table drops them all. That loses values and rules, and nobody expects it of an AlterField.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from django.db.backends.utils import strip_quotes
 
 from ..sqlite.sql.create_table import Clause
 from ..sqlite.text import folded, has_keyword, located_tokens, names, quoted, tokens, traits, without_comments
-from .advice import inform, warn, warn_of_drop
+from .advice import inform, warn_of_drop
 from .comparing.rules import spaced
 from .dropping import BY_DJANGO, drop_computed_from, drop_parts, needs
-from .rebuild import Participant
+from .rebuild import Participant, Rebuild
 from .stored import Part, Table, after_renaming, needing, read_table, savepoint, views_of, without_parts
 
 KEPT = "/* kept by a migration */"
@@ -31,7 +31,6 @@ _IS_KEPT = f"""
 SELECT 1 FROM sqlite_schema AS part JOIN sqlite_schema AS owner ON owner.name = part.tbl_name COLLATE NOCASE
 WHERE part.type = ? AND part.name = ? COLLATE NOCASE AND instr(part.sql || owner.sql, '{KEPT}')
 """
-_REBUILT = "because the table was rebuilt, and its model does not declare it"
 _FILLING = re.compile(r"DEFAULT \((?:[-+.\de]+|X?'(?:[^']|'')*')\)")
 """The constant that a field's ``default`` has left in a large table; see :mod:`.in_place`."""
 
@@ -52,26 +51,22 @@ class Undeclared:
         self._keys |= {(True, ", ".join(columns.get(name, "") for name in each)) for each in meta.unique_together}
 
     @contextmanager
-    def across_rebuild(self, altered: Sequence[tuple[Any, Any]], removed: Any) -> Iterator[list[Clause]]:
-        """Yield the clauses that the new table must have too, and create the indexes and triggers after the block.
-
-        If the editor keeps nothing, all is named instead. ``removed`` is a field that the rebuild drops, or None.
-        """
+    def across_rebuild(self, rebuild: Rebuild) -> Iterator[list[Clause]]:
+        """Yield the clauses that the new table must have too, and create the indexes and triggers after the block."""
+        altered, removed = rebuild.altered, rebuild.deleted
         editor, table = self._editor, self._read()
         users = needing(editor, table, _column(removed)) if removed else table._replace(clauses=[], parts=[])
         changes = [*altered, *[(removed, None)] * bool(removed)]
         found = [each for each in self._undeclared(table) if not any(self._settles(each, *pair) for pair in changes)]
         gone = [each for each in found if each in (*users.clauses, *users.parts)]
         others = [each for each in found if each not in gone]
-        kept = self._kept(table, others, altered) if editor.keeps_undeclared else {}
+        kept = self._kept(table, others, altered)
         parts = [each for each in kept.values() if isinstance(each, Part)]
-        lost = self._labels(each for each in others if each not in kept)
-        filled = [name for kind, name in lost if kind == "column" and _has_values(editor, self._table, name)]
-        for name in filled:
-            warn(
-                f"Dropping the column {name} of {self._table} with its values, because the table must be rebuilt, "
-                "and its model does not declare it. To keep such a column, leave its field in the migrations."
-            )
+        ended = self._labels(each for each in others if each not in kept)
+        rebuild.given_up |= {name for _, name in (*ended, *map(_label, gone))}
+        if any(part.kind == "trigger" for part in parts):  # `*`, or an INSERT without names, goes by position
+            renamed = {_column(old): _column(new) for old, new in altered}
+            rebuild.order = [renamed.get(column, column) for column in table.columns]
         # SQLite renames no table while a trigger names a missing one.
         with without_parts(editor, [part for part in parts if part.table != self._table]):
             yield _as_kept([each for each in kept.values() if isinstance(each, Clause)])
@@ -82,9 +77,8 @@ class Undeclared:
         self.name_as_kept(kept)
         for each in gone:
             warn_of_drop(*_label(each), self._table, needs(removed.column))
-        for kind, name in lost:
-            if kind != "column" or name not in filled:
-                warn_of_drop(kind, name, self._table, _REBUILT)
+        for kind, name in ended:
+            warn_of_drop(kind, name, self._table, "because the altered field gives it up")
 
     def _kept(self, table: Table, found: Sequence[Piece], altered: Sequence[tuple[Any, Any]]) -> dict[Piece, Piece]:
         """Return each piece that outlives a rebuild, and its form with the new names of the altered columns."""
@@ -137,14 +131,14 @@ class Undeclared:
 
         If one of them may need a column that is ``leaving``, all stay, and SQLite refuses the rebuild by its name.
         """
-        parts = views_of(self._editor, self._table) if self._editor.keeps_undeclared else []
+        parts = views_of(self._editor, self._table)
         if any(re.search(r"(?i)(SELECT|DISTINCT|[.,])\s*\*", part.sql) for part in parts):
             return []  # the order of the columns may change
         gone = {folded(strip_quotes(column)) for column in leaving}
         return parts if all(gone.isdisjoint(names(part.sql)) for part in parts) else []
 
     def drop_users_of(self, field: Any) -> None:
-        """Drop and name the undeclared generated columns, indexes and triggers that need a field's column."""
+        """Drop and name the undeclared generated columns and indexes that need a field's column."""
         drop_computed_from(self._editor, self._table, _column(field), spared=self._columns)
         if (table := self._read()).parts:
             drop_parts(self._editor, needing(self._editor, table, _column(field)).parts, field.column)
@@ -176,7 +170,7 @@ class Undeclared:
 
 
 class KeepingUndeclared(Participant):
-    """Carries a table's undeclared parts and its views across a rebuild, or names what is lost."""
+    """Carries a table's undeclared parts and its views across a rebuild."""
 
     _kept: Sequence[Clause] = ()
 
@@ -189,7 +183,7 @@ class KeepingUndeclared(Participant):
         undeclared = Undeclared(self.editor, self.rebuild.model, [old for old, _ in altered])
         leaving = [old.column for old, new in altered if old.column != new.column]
         views = undeclared.views(leaving + ([deleted.column] if deleted else []))
-        with without_parts(self.editor, views), undeclared.across_rebuild(altered, deleted) as self._kept:
+        with without_parts(self.editor, views), undeclared.across_rebuild(self.rebuild) as self._kept:
             yield
 
     def clauses(self) -> Sequence[Clause]:
@@ -275,7 +269,7 @@ def replacing_kept(editor: Any, execute: Callable[..., Any], sql: str, *others: 
             with savepoint(editor):
                 editor.execute(f"DROP {kind} {quoted(name)}", None)
                 return execute(sql, *others)
-    elif editor.keeps_undeclared and (found := re.match(r"(?i)ALTER TABLE \S+ ADD (?:COLUMN )?(.+)", head)):
+    elif found := re.match(r"(?i)ALTER TABLE \S+ ADD (?:COLUMN )?(.+)", head):
         table, column = words[2].name, folded(next(tokens(found[1])).name)
         if any(each.column == column and KEPT_COLUMN in each.sql for each in read_table(editor, table).clauses):
             with _replacing_column(editor, table, column):

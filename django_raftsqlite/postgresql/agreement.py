@@ -9,7 +9,7 @@ refuses: the file may be behind. If it raises a doubt, a read with the statement
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from itertools import islice
 from typing import Any, NamedTuple
@@ -20,6 +20,7 @@ from django.db import OperationalError
 
 from ..configuration import TEST
 from ..exceptions import Error
+from ..gateway import gateway
 from ..sqlite.service_tables import PREFIX
 from ..sqlite.text import QUERIES, folded, names, tokens, traits
 from .marker import IS_PROJECTS, MARK, SETUP, SWITCHING, look_up, stored_setup
@@ -71,6 +72,14 @@ def check_read(connection: Any, sql: str) -> None:
         _require_agreement(connection)
 
 
+def check_queued(connection: Any) -> None:
+    """Raise OperationalError before a write is queued with the wrong setup. That cannot wait, so the file decides."""
+    node, local = gateway(connection.alias), None
+    with suppress(Error, apsw.Error), node.reading() as file:  # the write itself reports the node's troubles
+        local = _setup_of(file, node._node.readers)
+    _refuse_other(connection, local)
+
+
 def disagreement(connection: Any, stored: str | None) -> tuple[str, str] | None:
     """Return what is wrong and what to do, if the alias cannot use a database with the setup ``stored``."""
     if stored in (None, connection.compatibility):
@@ -97,9 +106,13 @@ def disagreement(connection: Any, stored: str | None) -> tuple[str, str] | None:
 def _require_agreement(connection: Any) -> str | None:
     """Return the database's setup, or raise OperationalError if it is not the alias's."""
     stored = stored_setup(connection)
+    _refuse_other(connection, stored)
+    return stored
+
+
+def _refuse_other(connection: Any, stored: str | None) -> None:
     if found := disagreement(connection, stored):
         raise OperationalError(" ".join(found))
-    return stored
 
 
 def _local_setup(driver: Any, *, newest: bool) -> str | None:
@@ -109,20 +122,23 @@ def _local_setup(driver: Any, *, newest: bool) -> str | None:
     """
     if driver is None or driver.unusable is not None:
         return None
-    readers, pool = driver._readers, driver.node.readers
+    readers = driver._readers
     try:
         with driver.lock:
             reader = readers.current()
             if newest and driver.transaction is None and not reader.private:
                 reader = readers.idle()
-            file = reader.connection
-            # The version comes first. An old version with a new setup is noticed later, but the reverse is not.
-            version = file.generation, file.execute("PRAGMA main.schema_version").get
-            seen = _seen.get(pool)
-            if seen is None or seen.version != version:
-                seen = _seen[pool] = _Seen(version, file.execute(SETUP).get)
+            return _setup_of(reader.connection, driver.node.readers)
     except (Error, apsw.Error):  # the statement itself reports the node's troubles
         return None
+
+
+def _setup_of(file: Any, pool: Any) -> str | None:
+    # The version comes first. An old version with a new setup is noticed later, but the reverse is not.
+    version = file.generation, file.execute("PRAGMA main.schema_version").get
+    seen = _seen.get(pool)
+    if seen is None or seen.version != version:
+        seen = _seen[pool] = _Seen(version, file.execute(SETUP).get)
     return seen.setup
 
 

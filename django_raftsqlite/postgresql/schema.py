@@ -22,7 +22,7 @@ from .marker import MARK, stored_compatibility
 class DatabaseSchemaEditor(PlainSchemaEditor):
     """The schema editor that creates every constraint of a model, and converts values as PostgreSQL does."""
 
-    keeps_undeclared = True
+    drops_dependents = True
     skips_foreign_sql = True
     _participants = (*PlainSchemaEditor._participants, Converting)
 

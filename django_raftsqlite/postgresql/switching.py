@@ -257,7 +257,7 @@ class Table:
                 f"{meta.db_table} must be rebuilt, but the table and its model differ in these columns: "
                 f"{', '.join(sorted(others))}. Make the two agree by a migration."
             )
-        editor.keeps_undeclared = True
+        editor.being_removed = frozenset(self._indexes)
         editor._remake_table(self.model)
 
 
