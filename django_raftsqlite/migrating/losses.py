@@ -85,9 +85,11 @@ class RefusingLosses(Participant):
 
     def _changing(self) -> list[Any]:
         """Return the fields that the rebuild is meant to add, remove or alter."""
-        rebuild = self.rebuild
+        rebuild, key = self.rebuild, self.rebuild.model._meta.pk
         altered = (field for pair in rebuild.altered for field in pair)
-        return [field for field in (rebuild.created, rebuild.deleted, *altered) if field]
+        fields = [field for field in (rebuild.created, rebuild.deleted, *altered) if field]
+        replaces_key = key.auto_created and any(field.primary_key and field.name != key.name for field in fields)
+        return [*fields, key] if replaces_key else fields
 
     def _untouched(self) -> set[str]:
         """Return the columns that must stay as they are. Those of foreign keys follow the columns they refer to."""
@@ -99,7 +101,9 @@ class RefusingLosses(Participant):
         if lost := before.options - after.options:
             yield "the option STRICT" if "strict" in lost else "the option WITHOUT ROWID"
         changes_key = any(field.primary_key or _column(field) in before.primary_key for field in self._changing())
-        if before.primary_key and {*before.primary_key} != {*after.primary_key} and not changes_key:
+        # A key that the model has left behind stays unique.
+        is_models = any(_column(field) in before.primary_key for field in self.rebuild.model._meta.local_fields)
+        if is_models and {*before.primary_key} != {*after.primary_key} and not changes_key:
             yield f"the primary key ({', '.join(before.primary_key)})"
 
     def _of_columns(self, after: _Definition) -> Iterator[str]:

@@ -16,7 +16,6 @@ from .constraints import DEFERRABLE_HINT, ColumnsWithEqualNulls, deferrable_faul
 from .containers import is_array
 from .expressions.wide_decimals import as_written
 from .inverted.declarations import index_options
-from .marker import MARK, stored_compatibility
 
 
 class DatabaseSchemaEditor(PlainSchemaEditor):
@@ -32,8 +31,6 @@ class DatabaseSchemaEditor(PlainSchemaEditor):
 
     def create_model(self, model):
         _refuse_deferrable(model, model._meta.constraints)
-        if not self.collect_sql and stored_compatibility(self.connection) is None:
-            self.execute(MARK, None)  # a new database needs no switch
         refuse_clock(model)
         super().create_model(model)
 

@@ -1,4 +1,4 @@
-"""A project starts whatever its applications do in ``ready()``, and hears of a ``migrate`` without the lock."""
+"""A project starts whatever its applications do in ``ready()``."""
 
 from __future__ import annotations
 
@@ -38,8 +38,6 @@ class Tries(Queries):
         except OperationalError:
             pass
 """,
-    "diary/management/commands/migrate.py": "from django.core.management.commands.migrate import Command",
-    "child/management/commands/migrate.py": "from django_raftsqlite.management.commands.migrate import Command",
 }
 DJANGO = ["-m", "django"]
 
@@ -79,13 +77,3 @@ def test_nor_a_raft_node_that_the_command_line_does_not_show(run):
     script = "import django; django.setup(); django.core.management.call_command('raft', 'node')"
     with run("early.Tries django_raftsqlite", "-c", f"import django.core.management; {script}", wait=1) as process:
         hosts(process)
-
-
-@pytest.mark.parametrize(
-    ("apps", "warns"),
-    [("diary django_raftsqlite", True), ("django_raftsqlite diary", False), ("child django_raftsqlite", False)],
-)
-def test_a_check_warns_if_another_applications_migrate_hides_the_lock(run, apps, warns):
-    with run(apps, *DJANGO, "check") as process:
-        printed = process.finish()
-    assert ('List "django_raftsqlite" before "diary"' if warns else "no issues") in printed

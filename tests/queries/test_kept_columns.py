@@ -8,7 +8,15 @@ from typing import Any
 
 import pytest
 from django.core.exceptions import FieldDoesNotExist
-from django.db import DataError, IntegrityError, OperationalError, ProgrammingError, connection, models
+from django.db import (
+    DataError,
+    IntegrityError,
+    NotSupportedError,
+    OperationalError,
+    ProgrammingError,
+    connection,
+    models,
+)
 from django.db import migrations as ops
 from django.db.migrations.state import ProjectState
 from django.db.models import F, Q
@@ -112,6 +120,11 @@ def test_postgresqls_ways_to_drop_a_unique_column_work(databases: Databases, sta
 def test_a_column_that_a_view_needs_stays_with_its_constraint_and_trigger(state: ProjectState) -> None:
     applied(state, ops.AlterField("Row", "code", text(9, unique=True)), ops.RunSQL([TRIGGER]))
     sql("CREATE VIEW codes AS SELECT code FROM queries_row")
+    before = sql("SELECT sql FROM sqlite_schema")
+    with connection.schema_editor(atomic=False) as editor, pytest.raises(NotSupportedError, match="trigger audit"):
+        editor.execute("ALTER TABLE queries_row DROP COLUMN code")
+    assert sql("SELECT sql FROM sqlite_schema") == before
+    sql("DROP TRIGGER audit")
     before = sql("SELECT sql FROM sqlite_schema")
     with connection.schema_editor(atomic=False) as editor, pytest.raises(OperationalError, match="view codes"):
         editor.execute("ALTER TABLE queries_row DROP COLUMN code")

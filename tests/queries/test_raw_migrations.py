@@ -77,9 +77,14 @@ def test_both_follow_a_renamed_column_and_are_named(state: ProjectState, caplog:
 
 
 @pytest.mark.parametrize("indexed", [True, False])
-def test_what_needs_a_removed_column_is_dropped_and_named(state: ProjectState, caplog: Any, indexed: bool) -> None:
-    applied(state, ops.AlterField("Row", "code", text(20, db_index=indexed)), ops.RemoveField("Row", "code"))
-    assert [each.split()[3] for each in caplog.messages if "removed column code" in each] == ["one_code", "audit"]
+def test_a_removed_column_takes_its_index_along_but_no_trigger(
+    state: ProjectState, caplog: Any, indexed: bool
+) -> None:
+    state = applied(state, ops.AlterField("Row", "code", text(20, db_index=indexed)))
+    with pytest.raises(NotSupportedError, match="the trigger audit needs it"):
+        applied(state, ops.RemoveField("Row", "code"))
+    applied(state, ops.RunSQL("DROP TRIGGER audit"), ops.RemoveField("Row", "code"))
+    assert [each.split()[3] for each in caplog.messages if "removed column code" in each] == ["one_code"]
     sql("UPDATE queries_row SET note = 'x'")
 
 

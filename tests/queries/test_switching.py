@@ -11,13 +11,14 @@ from typing import Any
 
 import pytest
 from django.core.management import CommandError
-from django.db import IntegrityError, connection, connections
+from django.db import IntegrityError, OperationalError, connection, connections
 from django.db.models import Deferrable, F, UniqueConstraint
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Upper
 from django.db.utils import ConnectionHandler
 
-from django_raftsqlite.postgresql import stored_values
+from django_raftsqlite import later
+from django_raftsqlite.postgresql import stored_values, switching
 from django_raftsqlite.sqlite.service_tables import COMPANION
 from tests.support.projects import block, command
 from tests.support.seeds import SOAK, choose_seed
@@ -36,6 +37,7 @@ def test_the_changelogs_recipe_lists_the_amounts_that_changed(site: Club, monkey
     site.manage("raft", "backup", "backup.sqlite3")
     site.execute("UPDATE club_receipt SET amount = round(amount + 1e-9, 2)")  # as 0.5.0 rounded
     site.restart(on=True)
+    site.step()
     site.manage("raft", "restore", "backup.sqlite3", "--into", "before.sqlite3")
     names = {"DATABASES": {"default": {}}, "Invoice": site.receipts.model}
     exec(block("changelog-old.md", 'DATABASES["before"]'), names)
@@ -82,12 +84,63 @@ def test_the_step_names_the_rows_that_are_in_the_way(site: Club) -> None:
         "club.Visit, row 1 and 2: the constraint one_visit does not hold",
     ]
     assert "raftsqlite.E050" in site.messages()
+    site.restart(on=False)
+    assert site.members.get(data={"b": 1.0, "a": "é"}).id == 1  # nothing has changed
+
+
+@once
+@pytest.mark.parametrize("on", [True, False])
+def test_the_other_setups_settings_are_refused_until_the_step(site: Club, on: bool) -> None:
+    site.restart(on=not on)
+    site.manage("migrate", "--run-syncdb")
+    site.restart(on=on)
+    for query in (
+        site.members.count,
+        lambda: site.members.create(name="new"),
+        lambda: site.execute("SELECT 1"),
+        lambda: connection.cursor().executemany("DELETE FROM club_member WHERE id = %s", [[1]]),
+        lambda: connection.cursor().executescript("DELETE FROM club_member;"),
+        lambda: later.insert(site.members.model(name="queued")),
+    ):
+        with pytest.raises(OperationalError, match=r"run: manage\.py raft compatibility --database default"):
+            query()
+    site.manage("raft", "backup", site.folder / "backup.sqlite3")
+    site.step()
+    assert site.members.count() == 0
+    site.manage("raft", "restore", site.folder / "backup.sqlite3", "--yes")
+    with pytest.raises(OperationalError, match="raft compatibility"):  # on the same connection
+        site.members.count()
+
+
+@once
+def test_an_interrupted_step_leaves_a_database_that_no_setup_uses(site: Club, monkeypatch: Any) -> None:
+    site.manage("migrate", "--run-syncdb")
+    site.members.create(name="old", data={"bb": 1, "a": 2})
+    site.restart(on=True)
+    with monkeypatch.context() as patched, pytest.raises(ZeroDivisionError):
+        patched.setattr(switching.Table, "change", lambda *_: 1 // 0)
+        site.step()
+    for on in True, False:
+        site.restart(on=on)
+        with pytest.raises(OperationalError, match="has not finished"):
+            site.members.count()
+    site.step()
+    assert site.members.get(data={"a": 2, "bb": 1}).name == "old"
+
+
+@once
+def test_a_first_table_from_raw_sql_gives_a_database_its_setup(site: Club) -> None:
+    site.restart(on=True)
+    site.execute("CREATE TABLE own (a)", "INSERT INTO own VALUES (1)", "SELECT * FROM own")
+    site.restart(on=False)
+    with pytest.raises(OperationalError, match='made for "postgresql"'):
+        site.execute("SELECT * FROM own")
 
 
 def test_after_the_step_old_rows_are_found_and_all_constraints_hold(site: Club) -> None:
     fill_without_the_setting(site)
-    site.restart(on=True)
     mend(site)
+    site.restart(on=True)
     said = site.step().splitlines()
     assert said[-1].startswith("done") and "club.Member.quarter, row 2: the generated value has changed" in said
     assert site.step().startswith("done")
@@ -105,8 +158,8 @@ def test_after_the_step_old_rows_are_found_and_all_constraints_hold(site: Club) 
 
 def test_after_switching_off_plain_sqlite_can_write_to_a_backup(site: Club, monkeypatch: pytest.MonkeyPatch) -> None:
     fill_without_the_setting(site)
-    site.restart(on=True)
     mend(site)
+    site.restart(on=True)
     site.step()
     named = site.manage("raft", "backup", site.folder / "on.sqlite3")
     assert all(part in named for part in ("the index one_name", "the index loud", "the column club_member.quarter"))
@@ -187,7 +240,9 @@ def test_the_rows_of_an_unmanaged_model_are_found_too_and_lose_no_places(site: C
     site.restart(on=True)
     with pytest.raises(CommandError, match=r"Receipt\.amount, row 2: 0\.125 needs more decimal_places"):
         site.step()
-    assert site.receipts.filter(amount=Decimal("0.125")).delete()[0] == 1
+    site.restart(on=False)
+    site.execute("DELETE FROM club_receipt WHERE amount = 0.125")
+    site.restart(on=True)
     assert site.step().splitlines()[-1].startswith("done")
     assert site.receipts.filter(amount=Decimal("0.30"), data={"a": 2, "bb": 1}).count() == 1
 
@@ -333,13 +388,11 @@ def test_content_from_before_a_switch_is_reported_until_the_step_is_repeated(sit
 
 
 @pytest.mark.parametrize("site", ["with migrations"], indirect=True)
-@pytest.mark.parametrize(("on", "verb"), [(True, "Kept"), (False, "Dropped")])
-def test_migrate_prints_what_becomes_of_an_undeclared_index(
-    site: Club, monkeypatch: Any, on: bool, verb: str
-) -> None:
+@pytest.mark.parametrize("on", [True, False])
+def test_migrate_prints_what_becomes_of_an_undeclared_index(site: Club, monkeypatch: Any, on: bool) -> None:
     site.restart(on=on)
     site.manage("migrate")
     site.execute("CREATE INDEX by_hand ON club_receipt (day)")
     monkeypatch.setattr(site.receipts.model._meta.get_field("code"), "max_length", 9)
     site.manage("makemigrations", "club")
-    assert f"\n    {verb} the index by_hand of club_receipt" in site.manage("migrate")
+    assert "\n    Kept the index by_hand of club_receipt" in site.manage("migrate")

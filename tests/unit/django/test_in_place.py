@@ -5,13 +5,11 @@ from __future__ import annotations
 import logging
 
 import pytest
-from django.db import IntegrityError, OperationalError, connection, migrations, models
-from django.db.migrations.recorder import MigrationRecorder
+from django.db import IntegrityError, NotSupportedError, OperationalError, connection, migrations, models
 from django.db.models import Q
 from django.db.models.functions import Now
 from django.test.utils import CaptureQueriesContext
 
-from django_raftsqlite.migrating.advice import announcer
 from django_raftsqlite.migrating.in_place import FILLED_ROWS
 from tests.support.migrations import begin, migrate, sql
 
@@ -83,14 +81,14 @@ def test_a_migration_may_create_again_what_a_rebuild_would_have_dropped(state, e
     assert sql("SELECT * FROM place_other") == []
 
 
-@pytest.mark.setups("sqlite")
-def test_a_rebuild_names_what_it_drops_but_not_the_indexes_that_it_renames(state, caplog) -> None:
+def test_a_rebuild_names_what_it_keeps_but_not_the_indexes_that_it_renames(state, caplog) -> None:
     extras = [
         "CREATE INDEX by_name ON place_row (name)",
         "CREATE TRIGGER audit AFTER UPDATE ON place_row BEGIN SELECT 1; END",
         "ALTER TABLE place_row ADD more",
         "ALTER TABLE place_row ADD CONSTRAINT small CHECK (id < 9)",
     ]
+    caplog.set_level(logging.INFO, "django_raftsqlite.migrations")
     migrate(
         state,
         migrations.AddConstraint("row", models.UniqueConstraint(fields=["name"], name="one")),
@@ -100,8 +98,8 @@ def test_a_rebuild_names_what_it_drops_but_not_the_indexes_that_it_renames(state
         migrations.RemoveConstraint("row", "one"),
         migrations.RenameField("row", "owner", "keeper"),
     )
-    named = [each.partition(" of place_row")[0].removeprefix("Dropped the ") for each in caplog.messages]
-    assert named == ["column more", "constraint small", "index by_name", "trigger audit"]
+    named = {each.partition(" of place_row")[0].removeprefix("Kept the ") for each in caplog.messages}
+    assert named == {"column more", "constraint small", "index by_name", "trigger audit"}
 
 
 @pytest.fixture
@@ -216,34 +214,55 @@ def test_only_the_written_tables_and_those_that_refer_to_them_are_checked(state)
         assert [query["sql"] for query in queries if "foreign_key_check" in query["sql"]] == checked
 
 
-def test_without_the_lock_a_migration_that_another_process_has_applied_is_rolled_back(state) -> None:
-    recorder = MigrationRecorder(connection)
-
-    def apply(*_) -> None:
-        sql("INSERT INTO place_other VALUES (NULL)")
-        recorder.record_applied("place", "0002")
-
-    try:
-        migrate(state, migrations.RunPython(apply))
-        with pytest.raises(OperationalError, match=r"Another process has applied place\.0002"):
-            migrate(state, migrations.RunPython(apply))
-    finally:
-        recorder.record_unapplied("place", "0002")
-    assert sql("SELECT count(*) FROM place_other") == [(1,)]
+REBUILD = migrations.AddField("row", "new", models.IntegerField(null=True, unique=True))
 
 
-@pytest.mark.setups("sqlite")
-def test_a_column_with_values_is_named_before_a_rebuild_drops_it(state) -> None:
-    state = migrate(state, migrations.SeparateDatabaseAndState([], [migrations.RemoveField("row", "name")]))
-    heard = []
-    before = announcer.set(lambda level, text: heard.append((level, text, sql("SELECT max(name) FROM place_row"))))
-    try:
-        migrate(state, migrations.AddField("row", "new", models.IntegerField(default=5)))
-    finally:
-        announcer.reset(before)
-    ((level, text, values),) = heard
-    assert (level, values) == (logging.WARNING, [("a",)])
-    assert text.startswith("Dropping the column name of place_row with its values")
+def test_a_rebuild_keeps_a_column_with_its_values_an_index_and_a_view(state) -> None:
+    sql("ALTER TABLE place_row ADD notes text")
+    sql("UPDATE place_row SET notes = 'owes ' || id")
+    sql("CREATE UNIQUE INDEX one_note ON place_row (upper(notes))")
+    sql("CREATE VIEW place_notes AS SELECT notes FROM place_row")
+    before = sql("SELECT notes FROM place_notes")
+    migrate(state, REBUILD)
+    assert sql("SELECT notes FROM place_notes") == before
+    with pytest.raises(IntegrityError, match="one_note"):
+        sql("INSERT INTO place_row (owner_id, notes) VALUES (1, 'OWES 1')")
+    sql("DROP VIEW place_notes")
+
+
+def test_a_kept_trigger_finds_the_columns_in_their_places(state) -> None:
+    sql("CREATE TRIGGER adding AFTER INSERT ON place_other BEGIN INSERT INTO place_row VALUES (77, 'z', 1); END")
+    migrate(state, migrations.AlterField("row", "name", models.TextField(null=True)))
+    sql("INSERT INTO place_other VALUES (NULL)")
+    assert sql("SELECT name, owner_id FROM place_row WHERE id = 77") == [("z", 1)]
+
+
+@pytest.mark.parametrize(
+    ("definition", "loss"),
+    [
+        ("(id integer PRIMARY KEY, name text COLLATE NOCASE, owner_id int)", "the collation NOCASE of the column"),
+        ("(id integer PRIMARY KEY ON CONFLICT IGNORE, name text, owner_id int)", "ON CONFLICT of the column id"),
+        ("(id integer PRIMARY KEY, name text AS ('x' || id), owner_id int)", "the expression of the column name"),
+        ("(id integer PRIMARY KEY, name text, owner_id int) STRICT", "the option STRICT"),
+        ("(id integer, name text, owner_id int, PRIMARY KEY (id, owner_id))", r"primary key \(id, owner_id\)"),
+        ("(id text PRIMARY KEY, name text, owner_id int)", "the spelling of values in id"),
+    ],
+)
+def test_a_rebuild_stops_before_it_loses_what_it_cannot_keep(state, definition: str, loss: str) -> None:
+    sql("DROP TABLE place_row")
+    sql(f"CREATE TABLE place_row {definition}")
+    sql("INSERT INTO place_row (id, owner_id) VALUES ('007', 1)")
+    before = sql("SELECT sql FROM sqlite_schema"), sql("SELECT * FROM place_row")
+    with pytest.raises(NotSupportedError, match=loss):
+        migrate(state, REBUILD, atomic=False)
+    assert (sql("SELECT sql FROM sqlite_schema"), sql("SELECT * FROM place_row")) == before
+
+
+def test_a_rebuild_stops_before_it_weakens_a_unique_index_that_stands_in_for_a_declared_one(state) -> None:
+    declared = migrations.AddIndex("row", models.Index(fields=["name"], name="by_name"))
+    state = migrate(state, migrations.RunSQL("CREATE UNIQUE INDEX by_name ON place_row (name)", None, [declared]))
+    with pytest.raises(NotSupportedError, match="the unique index by_name"):
+        migrate(state, REBUILD)
 
 
 @pytest.mark.slow

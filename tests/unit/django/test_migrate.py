@@ -12,11 +12,12 @@ from django.core.management.commands.migrate import Command as DjangoCommand
 from django.db import OperationalError, connection, connections, transaction
 from django.db.backends.sqlite3.schema import DatabaseSchemaEditor
 from django.db.migrations import RunPython
+from django.db.migrations.executor import MigrationExecutor
 from django.db.migrations.recorder import MigrationRecorder
 from django.db.models.signals import pre_migrate
 
 from django_raftsqlite import exceptions, reads
-from django_raftsqlite.errors import LockLost
+from django_raftsqlite.errors import LockLost, LockTimeout
 from django_raftsqlite.locks import lock
 from django_raftsqlite.management.commands import migrate
 from django_raftsqlite.migrating import locking
@@ -45,6 +46,37 @@ def test_it_waits_for_the_lock_but_not_to_show_a_plan() -> None:
         with pytest.raises(CommandError, match="raise --lock-wait"):
             unapply("--lock-wait", "0")
         unapply("--plan", "--lock-wait", "0")
+    assert is_applied()
+
+
+@pytest.mark.parametrize(
+    "run",
+    [
+        lambda: call_command(DjangoCommand(), "ledger", "0001", verbosity=0),
+        lambda: MigrationExecutor(connection).migrate([("ledger", "0001_initial")]),
+    ],
+    ids=["Django's command", "an executor"],
+)
+def test_the_lock_is_held_without_this_packages_command(run, monkeypatch, elsewhere) -> None:
+    def try_lock() -> None:
+        with pytest.raises(LockTimeout), lock(locking.LOCK, wait=0):
+            pass
+
+    migration = import_module("ledger.migrations.0002_lists").Migration
+    probe = RunPython(RunPython.noop, lambda *_: elsewhere(try_lock))
+    with monkeypatch.context() as patched:
+        patched.setattr(migration, "atomic", False)
+        patched.setattr(migration, "operations", [*migration.operations, probe])
+        run()
+    assert not is_applied()
+
+
+def test_an_executor_does_not_repeat_what_another_has_done_since_its_plan() -> None:
+    for target, done in ("0001_initial", "reversed"), ("0002_lists", "applied"):
+        late = MigrationExecutor(connection)
+        MigrationExecutor(connection).migrate([("ledger", target)])
+        with pytest.raises(OperationalError, match=f"ledger.0002_lists was {done} after this run had made its plan"):
+            late.migrate([("ledger", target)])
     assert is_applied()
 
 
