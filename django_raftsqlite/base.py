@@ -24,6 +24,7 @@ from django.utils.functional import cached_property
 
 from . import dbapi
 from .backups.model_caches import watch_model_caches
+from .checks.refusals import refuse_silent_faults
 from .client import DatabaseClient
 from .common.interruptions import is_interruption
 from .configuration import Configuration, configure
@@ -163,6 +164,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
     @async_unsafe
     def get_new_connection(self, conn_params: dict[str, Any]) -> dbapi.Connection:
         configuration: Configuration = conn_params["configuration"]
+        refuse_silent_faults(self.alias, self.settings_dict, configuration)
         self.__dict__.setdefault("transaction_mode", configuration.transaction_mode)  # spares it another look
         usage = AliasUsage(self.alias, configuration.reads, configuration.node)
         committed: Callable[[], None] = usage.committed

@@ -30,7 +30,7 @@ from .addresses import Advertised, urls_of
 from .answers import OUTAGES, StatementOutcome, encode, encode_in_pieces, explain, logged, result_of
 from .bodies import Body, read_body, read_rest
 from .copies import MAGIC, copy_of, load_file
-from .credentials import NOTHING, Hidden, hidden_columns
+from .credentials import NOTHING, Hidden, hidden_columns, require_listed_columns
 from .keys import answer_key, refuse_conditions
 from .limits import MAX_WAIT_SECONDS, MIB, Refused
 from .nodes import VERSION, members_of, readiness, status_of
@@ -199,7 +199,10 @@ class Api:
         return RequestRunner(asking.node, self._numbers, asking.options, len(body), self._hidden_from(asking.user))
 
     def _hidden_from(self, user: str) -> Hidden:
-        return NOTHING if self._users.may(user, [CREDENTIALS]) else self._credentials
+        if self._users.may(user, [CREDENTIALS]):
+            return NOTHING
+        require_listed_columns(Gateway.open(self._config))
+        return self._credentials
 
     # ---- files
 

@@ -36,7 +36,6 @@ def needs_no_leader(view: View) -> View:
         try:
             return view(request, *args, **kwargs)
         except Error as error:
-            keep_session(request)
             return _advice(f"Your session cannot be read from the database at the moment: {error}.")
 
     return outside_transactions(answer)

@@ -23,8 +23,8 @@ from django.core.files.storage import FileSystemStorage, Storage, default_storag
 from django.db import DEFAULT_DB_ALIAS, connections, router
 from django.db.models import FileField
 
-from ..checks.settings import NETWORK_FILE_SYSTEMS, file_system_of
 from ..common.clock import monotonic
+from ..common.disks import HOST_FILE_SYSTEMS, NETWORK_FILE_SYSTEMS, file_system_of
 from ..configuration import configure
 from ..node.api import NodeConfig
 from ..node.start import members_file
@@ -135,7 +135,7 @@ def _voters(node: NodeConfig) -> frozenset[str]:
 
 def _is_on_the_network(path: Path) -> bool:
     kind = file_system_of(path) or ""
-    return kind in NETWORK_FILE_SYSTEMS or kind.startswith("fuse.")
+    return kind in NETWORK_FILE_SYSTEMS | HOST_FILE_SYSTEMS or kind.startswith("fuse.")
 
 
 def _mark_of(path: Path, member: str) -> Path:

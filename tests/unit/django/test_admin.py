@@ -192,10 +192,10 @@ def test_without_a_leader_only_a_site_with_local_reads_believes_who_is_logged_in
     lose_the_leader(monkeypatch)
     monkeypatch.setitem(connections.settings["default"], "ATOMIC_REQUESTS", True)
     monkeypatch.setattr(connection, "transaction_mode", "IMMEDIATE", raising=False)
-    with override_settings(**sessions):
+    with reads("local"), override_settings(**sessions):
+        response = people[LOOKER].get(url)
+    with override_settings(**sessions | {"SESSION_SAVE_EVERY_REQUEST": False}):
         refused = people[LOOKER].get(url)
-        with reads("local"):
-            response = people[LOOKER].get(url)
     assert refused.status_code == 503 and "manage.py raft status" in text_of(refused)
     assert response.status_code == 200
     assert "No leader is reachable" in text_of(response)

@@ -206,12 +206,17 @@ def test_one_consumer_of_a_name_runs_and_an_unfinished_batch_comes_again(row, el
     assert news(row) == [("delete", 1)]
 
 
-def test_a_consumer_that_has_lost_its_lock_stores_no_position(row):
+@pytest.mark.parametrize("goes_on", [True, False])
+def test_a_consumer_that_ends_a_batch_without_its_lock_causes_a_reload(row, elsewhere, goes_on):
+    """It may have overwritten what the next holder wrote to the other system."""
     row.objects.filter(pk=1).delete()
-    with closing(follow("test", row, timeout=0)) as batches:
-        first = next(batches)
+    with closing(follow("test", row, timeout=0)) as stalled:
+        next(stalled)
         call_command("raft", "unlock", "follower test", "--yes", stdout=io.StringIO())
-        assert list(batches) == [first]
+        assert elsewhere(lambda: news(row)) == [("delete", 1)]
+        if goes_on:
+            assert next(stalled).missed
+    assert news(row) == ["missed"]
 
 
 def test_the_changes_are_bounded_and_who_falls_behind_reloads(monkeypatch):
