@@ -588,6 +588,7 @@ class Calls:
                 f"the node {self.config.address} did not report its status within {self.config.timeout:g} s",
                 "too slow",
             )
+        status["log_time_known"] = self._log_time.known  # read first, since the time leaps before it becomes known
         return {**status, "log_time": self._log_time.now(), "slow_reads": self._slow_reads.slow}
 
     def figures(self) -> dict[str, Any]:

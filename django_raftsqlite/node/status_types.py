@@ -354,6 +354,7 @@ class NodeStatus(NodeMeasures):
     log: LogStatus
     snapshots: SnapshotsStatus
     log_time: NotRequired[int]
+    log_time_known: NotRequired[bool]
 
 
 class HistogramMetrics(TypedDict):

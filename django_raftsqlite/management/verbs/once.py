@@ -65,7 +65,7 @@ class Run(NamedTuple):
     def elapsed(self, log_time: int, now: float) -> float:
         """Return the seconds since the run began, by the log's time or the clock, whichever gives more.
 
-        The log's time stands still while the cluster is down. A clock may be wrong, but seldom by half a period.
+        The log's time may be another one after a restore. A clock may be wrong, but seldom by half a period.
         """
         return max((log_time - self.log_time) / 1000, now - self.started)
 

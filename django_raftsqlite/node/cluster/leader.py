@@ -185,6 +185,8 @@ class Leader:
             return waits_for_copies(lacking)
         if self._health.stuck is not None:
             return f"the leader is stuck: {self._health.stuck}"
+        if not self._log_time.known:
+            return "the leader has not learned the cluster's time since its machine started"
         return None if self.view.established else "the leader has not committed the first entry of its term yet"
 
     def stop(self) -> None:
@@ -264,7 +266,7 @@ class Leader:
     def dispatch(self) -> None:
         """Propose the next entry, grant row locks and the lease, and notify its holder of waiting requests."""
         self._arrived = False
-        if self.view.role != "leader" or not self.view.established or self.stopped:
+        if self.view.role != "leader" or not self.view.established or self.stopped or not self._log_time.known:
             return
         waits = self._follow_lease()
         if self.sequencer or self.sequencer.holder:

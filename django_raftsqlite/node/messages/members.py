@@ -27,6 +27,7 @@ class MemberReport(TypedDict, total=False):
     verified: dict[str, Any] | None  # the result of the latest verification
     compared: Sequence[Any] | None  # a log index, and the hash of a suspect file that was brought to that index
     log_time: int
+    log_time_estimate: int  # by the wall clock, from a member that does not know the log time yet
 
     # Problems, each with its explanation
     failed: str | None

@@ -1,18 +1,24 @@
-"""A file that stores the log time, so that a restart never sets the clock back, even after hours without entries."""
+"""A file that carries the log time over restarts and reboots, so that it never goes back and never stands still."""
 
 from __future__ import annotations
 
 import json
 import logging
+import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
 from ...common import files
+from ...common.clock import monotonic
 from ...common.interruptions import raise_if_interruption
+from ...exceptions import Unavailable
 from ...raft.driver import RaftDriver
 from ..api import NodeConfig
 from ..integrity.note import boot
 from ..interfaces import NodePart, Tick
+from ..messages.members import MemberReport
+from ..status_types import NodeStatus
 from ..telemetry.clocks import LogTime, is_log_time, uptime
 from ..threads import Worker
 
@@ -29,19 +35,26 @@ LEAP_MS = 100
 
 Attached processes learn of the jump by reading the file.
 """
+ASK_INTERVAL_SECONDS = 0.02
+
+
+def wall_clock() -> int:
+    """Return the machine's time of day, in milliseconds since the Unix epoch."""
+    return time.time_ns() // 1_000_000
 
 
 class Reading(NamedTuple):
-    """The content of the clock file: the log ``time`` at a given ``uptime`` of the machine, and the ``boot`` id.
+    """The content of the clock file: the log ``time`` at an ``uptime`` of one ``boot``, and at a ``wall`` clock.
 
     ``ceiling`` is a log time that the host has not passed, since the host raises it in advance. After a reboot, the
-    next host continues from the ceiling, so that the log time never goes back.
+    next host continues from the ceiling at least, so that the log time never goes back.
     """
 
     time: int
     uptime: int
     boot: str
     ceiling: int
+    wall: int
 
     def continued(self) -> int | None:
         """Return the current log time: the stored time plus the uptime that has passed since.
@@ -51,15 +64,21 @@ class Reading(NamedTuple):
         passed = uptime() - self.uptime
         return self.time + passed if passed >= 0 and self.boot == boot() != "" else None
 
+    def estimated(self) -> int:
+        """Return the current log time by the wall clock, which is the only one that runs while the machine is off."""
+        return max(self.ceiling, self.time + wall_clock() - self.wall)
+
 
 def read(folder: Path) -> Reading | None:
     """Return the content of the clock file in ``folder``, or None if the file is missing or invalid."""
+    path = folder / NAME
     try:
-        reading = Reading(**json.loads((folder / NAME).read_text()))
+        written = {"wall": path.stat().st_mtime_ns // 1_000_000}  # before format 12, the file has no wall clock
+        reading = Reading(**written | json.loads(path.read_text()))
     except (OSError, ValueError, TypeError) as error:
         raise_if_interruption(error)
         return None
-    return reading if all(map(is_log_time, (reading.time, reading.uptime, reading.ceiling))) else None
+    return reading if all(map(is_log_time, (reading.time, reading.uptime, reading.ceiling, reading.wall))) else None
 
 
 def host_time(folder: Path) -> int:
@@ -71,13 +90,31 @@ def host_time(folder: Path) -> int:
     return 0 if reading is None else reading.continued() or reading.time
 
 
+def wait_for_log_time(config: NodeConfig, status: Callable[[], NodeStatus]) -> int:
+    """Return the host's log time as soon as its ``status`` says that it is known. Raises Unavailable."""
+    deadline = monotonic() + config.timeout
+    while not (found := status()).get("log_time_known", True):
+        if monotonic() >= deadline:
+            raise Unavailable(
+                f"the node {config.address} cannot tell what has expired, because it has not learned the cluster's "
+                "time since its machine started: start a majority of the members",
+                "no leader",
+            )
+        time.sleep(ASK_INTERVAL_SECONDS)
+    return found["log_time"]
+
+
 class ClockFile(NodePart):
-    """The writer of the file that carries the log time over to the next hosting process.
+    """The keeper of the file that carries the log time over to the next hosting process.
 
-    The new process starts its clock at the latest time that the previous process may have reached, so the log time
-    never goes back.
+    Within one boot, the new process continues exactly. After a reboot, or without a file, the log time is not
+    :attr:`~.LogTime.known` until :meth:`learn` finds one of these:
 
-    :meth:`tick` keeps the file up to date, and belongs to the loop thread. A worker thread does the writing.
+    - A member that knows the time. So one machine that boots with a wrong wall clock expires nothing early.
+    - A majority in which nobody knows it, and which this node leads. The latest of their estimates then counts.
+
+    Until then the file stays as it is, so that another restart finds the same state. ``on_known`` is called when the
+    time has been learned. The methods belong to the loop thread, and a worker thread does the writing.
     """
 
     def __init__(self, config: NodeConfig, clock: LogTime, driver: RaftDriver) -> None:
@@ -86,17 +123,54 @@ class ClockFile(NodePart):
         self._worker = Worker(f"raftsqlite-clock {config.name.name}", driver)
         self._written: Reading | None = None
         self._writing = self._failing = False
-        before = read(config.folder)
+        self._before = before = read(config.folder)
+        self._awaits_wall_clock = False
+        self.on_known: Callable[[], object] = lambda: None
+        continued = None if before is None else before.continued()
         if before is not None:
-            clock.advance(before.continued() or before.ceiling)
+            clock.advance(before.ceiling if continued is None else continued)
+        clock.known = continued is not None
 
     def start(self) -> None:
         self._worker.start()
 
-    def tick(self, _tick: Tick | None = None) -> None:
+    def progress(self) -> MemberReport:
+        """Return the log time for this node's report, with an estimate as long as the time is not known."""
+        report: MemberReport = {"log_time": self._log_time.now()}
+        if not self._log_time.known:
+            report["log_time_estimate"] = self._estimate()
+        return report
+
+    def learn(self, tick: Tick) -> None:
+        """Take the log time from the members' reports, if it is not known yet and they suffice."""
+        clock, (view, reports) = self._log_time, tick
+        if clock.known:
+            return
+        times = [each.get("log_time") for each in reports.values() if "log_time_estimate" not in each]
+        if not any(map(is_log_time, times)):
+            if view.role != "leader" or not view.members.quorum({self._config.address, *reports}):
+                return
+            times = [self._estimate(), *(each.get("log_time_estimate") for each in reports.values())]
+            self._awaits_wall_clock = self._before is not None and wall_clock() < self._before.wall
+        clock.advance(max(filter(is_log_time, times), default=0))
+        clock.known = True
+        self.on_known()
+
+    def _estimate(self) -> int:
+        return 0 if self._before is None else self._before.estimated()
+
+    def _count_downtime_late(self) -> None:
+        """Add the time without power once the wall clock is set. A machine without a battery boots in the past."""
+        if self._awaits_wall_clock and self._before is not None and wall_clock() >= self._before.wall:
+            self._awaits_wall_clock = False
+            self._log_time.advance(self._estimate())
+
+    def tick(self, tick: Tick) -> None:
         """Rewrite the file if the log time is close to the stored upper bound, or has jumped forward."""
+        self.learn(tick)
+        self._count_downtime_late()
         now, moment, written = self._log_time.now(), uptime(), self._written
-        if self._writing:
+        if self._writing or not self._log_time.known:
             return
         if (
             written is None
@@ -104,7 +178,7 @@ class ClockFile(NodePart):
             or now - written.time > moment - written.uptime + LEAP_MS
         ):
             self._writing = True
-            self._written = reading = Reading(now, moment, boot(), now + AHEAD_MS)
+            self._written = reading = Reading(now, moment, boot(), now + AHEAD_MS, wall_clock())
             self._worker.run(lambda: self._put(reading), self._done)
 
     def close(self) -> None:
@@ -113,9 +187,9 @@ class ClockFile(NodePart):
         The next hosting process may start its clock at that bound, and then need not jump ahead.
         """
         self._worker.close()
-        if self._written is not None:
+        if self._log_time.known:
             now = self._log_time.now()
-            self._put(Reading(now, uptime(), boot(), now))
+            self._put(Reading(now, uptime(), boot(), now, wall_clock()))
 
     def _done(self, _result: object) -> None:
         self._writing = False
@@ -129,7 +203,7 @@ class ClockFile(NodePart):
         except OSError as error:
             if not self._failing and not isinstance(error, FileNotFoundError):  # the folder was removed
                 logger.warning(
-                    "node %s cannot save its expiry clock, so expired keys may reappear after a reboot: %s",
+                    "node %s cannot save its expiry clock, which a reboot then takes from the time of day alone: %s",
                     config.address,
                     error,
                 )

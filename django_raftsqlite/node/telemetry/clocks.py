@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 from typing import TypeGuard
 
-from ...common.clock import monotonic
+from ...common.clock import boottime, monotonic
 from ..messages.members import Timestamps
 
 LATEST_SHARE = 0.2
@@ -65,8 +65,8 @@ class Clocks:
 
 
 def uptime() -> int:
-    """Return the milliseconds of the machine's monotonic clock, which all local processes share."""
-    return int(monotonic() * 1000)
+    """Return the milliseconds of a monotonic clock that all local processes share, and that counts a suspension."""
+    return int(boottime() * 1000)
 
 
 def is_log_time(value: object) -> TypeGuard[int]:
@@ -80,9 +80,12 @@ class LogTime:
     The clock counts milliseconds. It starts from the timestamp of the newest applied entry, which ``applied``
     returns, and runs at the rate of this machine's monotonic clock. The wall clock is not used, because a leader
     whose clock is an hour ahead would make every origin seem idle for an hour. Any thread may use this object.
+
+    ``known`` is false while the clock may lack the time for which the machine was off. Nothing is judged by it then.
     """
 
     def __init__(self, applied: Callable[[], int]) -> None:
+        self.known = True
         self._applied = applied
         self._lock = threading.Lock()
         self._ahead = applied() - uptime()
