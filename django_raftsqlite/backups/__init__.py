@@ -2,8 +2,8 @@
 
 docs/design/storage.md has the design. These rules span several modules:
 
-- A backup is checked with ``quick_check`` and read back before its manifest is written. A restore checks the SHA-256
-  and runs ``integrity_check``. ``--keep`` leaves an archive without any backup alone.
+- A backup and a restore both run ``check_restorable``. A backup is read back before its manifest is written, and a
+  restore checks the SHA-256. ``--keep`` leaves an archive without any backup alone.
 - A rebuilt database records its source as the id of a backup that does not exist, which needs no new kind of entry.
   A standalone node without a port that takes over a plain copy counts as another database.
 - A digest covers all earlier entries, so the last comparison of a replay decides. A leader that diverged for a moment

@@ -12,8 +12,10 @@ import apsw
 
 from ..common.encryption import NO_KEY, KeyFile
 from ..node.api import NodeConfig
+from ..node.start.facts import sqlite_build
 from ..sqlite.entry import decode_entry
 from ..sqlite.errors import NodeFault
+from ..sqlite.replay import indexes
 from ..sqlite.replay.aborts import Abort
 from ..sqlite.replay.machine import StateMachine
 from ..sqlite.tables import State
@@ -353,6 +355,8 @@ def _apply(
         raise UnreachableTarget(f"{base.file} cannot be used: {error}") from error
     clock, index, check = 0, base.index, _DigestCheck(base)
     try:
+        if indexes.may_rebuild(machine.state, sqlite_build(config.registrars)):
+            indexes.rebuild(machine.file.connection)  # the check of the result reports any that still does not fit
         observe(machine.file.connection)
         replays = end is None or end > base.index
         for (index_, term, payload), recorded in log.with_digests(base.index + 1) if replays else ():

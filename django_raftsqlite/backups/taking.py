@@ -35,7 +35,7 @@ from ..sqlite import forking
 from ..sqlite.determinism.connections import SQLiteConnection
 from ..sqlite.determinism.functions import register
 from ..sqlite.file.copying import BYTES_AT_ONCE, SPARE_BYTES, NoSpace, copy_database, need_space
-from ..sqlite.file.recognition import damage_in
+from ..sqlite.replay.restoring import UnfitFile, check_restorable
 from ..sqlite.tables import Archive, State, load_archive, load_database, load_state
 from .keeping import NoBackup, find_backups, name_for, read_manifest
 from .manifest import SUFFIX, Manifest
@@ -263,7 +263,7 @@ class _BackupRun:
         )
 
     def _check(self, copy: Path) -> tuple[State, Archive | None, bytes | None]:
-        """Return the copy's state, archive and database id. Raises BackupFailed if the database is damaged."""
+        """Return the copy's state, archive and database id. Raises BackupFailed if a restore would refuse it."""
         self.progress.say("checking the copy")
         with forking.opening:
             connection = SQLiteConnection(str(copy), flags=apsw.SQLITE_OPEN_READWRITE)
@@ -271,8 +271,10 @@ class _BackupRun:
             # Without a WAL, the backup can be opened in a read-only directory.
             connection.pragma("journal_mode", "delete")
             register(connection, self.config.registrars)
-            if damage := damage_in(connection, "quick_check"):
-                raise BackupFailed(f"the database is damaged: {damage}")
+            try:
+                check_restorable(connection, "the database")
+            except UnfitFile as error:
+                raise BackupFailed(str(error)) from error
             return load_state(connection), load_archive(connection), load_database(connection)
 
     @contextmanager

@@ -8,7 +8,7 @@ replayed, stays forever. Old logs and archives must give the same rows as before
 version 1. A constant that only guards what all connectable releases can do is removed.
 """
 
-OLDEST, NEWEST = 1, 10
+OLDEST, NEWEST = 1, 11
 """The oldest and newest protocol versions that this release supports."""
 
 # Version 2
@@ -96,3 +96,8 @@ SET_CHANGES_SINCE = 10
 """A statement may set SQLite's own count of changes, so that `changes()` is exact in each step of a trigger."""
 REFERENCE_SINCE = 10
 """A log entry names the cluster's reference SQLite. A member with another one commits only confirmed results."""
+
+# Version 11
+
+REBUILT_INDEXES_SINCE = 11
+"""All members rebuild their computed indexes at this entry. From then on, each keeps its own right for its SQLite."""

@@ -18,7 +18,7 @@ IN_COMMIT_ORDER = "raftsqlite_notices"
 CREATES_NOTICES = f"CREATE TABLE IF NOT EXISTS {IN_COMMIT_ORDER} "
 """The beginning of the one schema change that a transaction can repeat whatever others have done meanwhile."""
 
-EXPIRING_ROWS = {"raftsqlite_keys": "expires IS NOT NULL", "raftsqlite_cache": "true"}
+EXPIRING_ROWS = {"raftsqlite_keys": "expires IS NOT NULL", "raftsqlite_cache": "true", "raftsqlite_channels": "true"}
 """The condition for the rows that a restore deletes, by table. Their expiry times refer to the source's log time."""
 
 BOOKKEEPING = re.compile(

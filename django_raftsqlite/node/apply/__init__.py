@@ -4,6 +4,7 @@
 - ``stuck`` describes an entry that cannot be applied, and times the retries.
 - ``confirmation`` checks the results of a member whose SQLite is not the cluster's.
 - ``sqlite_move`` fetches the digests for that check, and switches the cluster to another SQLite.
+- ``index_note`` rebuilds the indexes that another SQLite has computed, when the node starts.
 - ``attempts`` records the entry that is being applied, so that the next process can detect a crash loop.
 - ``reserve`` sets disk space aside, so that a node with a full disk can still start and abort a request.
 - ``file_guard`` handles a database file that is damaged, or was changed by another program.

@@ -27,6 +27,7 @@ from ...sqlite.errors import Distrust, NodeFault, NotBatchable
 from ...sqlite.file.clean_stop import FileIdentity
 from ...sqlite.file.copying import Layout
 from ...sqlite.free_space import explain, of_disks
+from ...sqlite.replay import indexes
 from ...sqlite.replay.aborts import Abort, Cause, RequestFault, Work, aborts_in, requests_in, statements_in
 from ...sqlite.replay.locks import Locks
 from ...sqlite.replay.machine import StateMachine
@@ -811,6 +812,7 @@ class Installer:
         self.host.settle([])
 
     def _write(self, copy: Path, *, resync: bool) -> None:
+        indexes.fit_snapshot(copy, self.machine.file.registrars, self.applier.confirmation.build)
         with self.arbiter.apply():
             if resync:
                 with self.arbiter.without_speculation():

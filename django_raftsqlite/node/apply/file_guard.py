@@ -11,6 +11,7 @@ import apsw
 
 from ...sqlite.errors import Distrust, ForeignWrite, NodeFault
 from ...sqlite.file.copying import NoSpace
+from ...sqlite.replay.indexes import rebuild_or_log
 from ...sqlite.replay.machine import StateMachine
 from ..interfaces import Host
 from ..threads import Stopped, call_and_wait
@@ -140,6 +141,7 @@ class FileGuard:
         try:
             with self._arbiter.apply():
                 self._file.wal.repair()
+                rebuild_or_log(self._file.connection)  # the program has written with its own SQLite
                 machine.replacer.adopt(machine.applied_index, machine.state.applied_term)
                 self._arbiter.replaced()
         except apsw.BusyError:  # the program still has the write lock, and the next check finds its commit again

@@ -25,6 +25,7 @@ from ...sqlite.entry import ItemKind, decode_entry, without_seen
 from ...sqlite.file.copying import NoSpace, duplicate
 from ...sqlite.replay.machine import StateMachine
 from ..api import NodeConfig
+from ..apply import index_note
 from ..integrity.note import FileNote
 from ..integrity.suspect import SuspectMarker
 from ..telemetry.measures import last_backed_up
@@ -95,6 +96,7 @@ def adopt(config: NodeConfig, note: FileNote, machine: StateMachine, aside: Path
 
     The call can safely be repeated until ``note`` records that the node is running. Raises OperationalError.
     """
+    index_note.forget(config)
     if not machine.holds_tables() or not _path(config).exists():
         logger.warning("node %s: %s", config.address, note.changed)
         return
@@ -115,7 +117,7 @@ def adopt(config: NodeConfig, note: FileNote, machine: StateMachine, aside: Path
             kept += f"-wal file are kept in {aside}: delete that directory once you are sure"
             index, term = log.last_index, log.term_at(log.last_index) or 0
             foreign = machine.database is not None and machine.database.hex() != last_backed_up(config.folder)
-        machine.replacer.adopt(index, term, foreign=foreign)
+        machine.replacer.adopt(index, term, foreign=foreign, replaced=replaced)
         note_unlogged(log, index)
     logger.warning("node %s: %s. %s%s", config.address, note.changed, ADOPTED, kept)
 
@@ -147,7 +149,7 @@ def adopt_copy(config: NodeConfig, machine: StateMachine) -> bool:
                 return False
     if not is_alone(config):
         return False
-    machine.replacer.adopt(0, 0, foreign=True)
+    machine.replacer.adopt(0, 0, foreign=True, replaced=True)
     logger.warning("node %s: %s has no Raft log. %s", config.address, config.name, ADOPTED)
     return True
 
@@ -157,6 +159,7 @@ def accept(config: NodeConfig, note: FileNote, machine: StateMachine) -> None:
 
     The program may have written, so members that join later will get a snapshot. Raises OperationalError.
     """
+    index_note.forget(config)
     if _path(config).exists():
         with open_log(config) as log:
             note_unlogged(log, machine.applied_index)

@@ -10,6 +10,7 @@
 - ``rowids`` detects tables that have used the largest rowid, after which SQLite picks rowids at random.
 - ``replaced_rows`` makes the change feed's consumers reload if REPLACE may have deleted a row unseen.
 - ``parts`` splits and reassembles a transaction that is too large for one entry.
+- ``indexes`` rebuilds the indexes that another SQLite makes stale.
 - ``restoring`` prepares, sends and reassembles the file of a restore.
 - ``replacing`` replaces the whole content of the database, with a snapshot or a backup for example.
 - ``wellformed`` rejects items that no node could decode, before they enter the log.

@@ -7,11 +7,12 @@ from dataclasses import dataclass, field
 import apsw
 import msgpack
 
-from ...common.protocols import DEFINITIONS_SINCE, LOCKS_SINCE
+from ...common.protocols import DEFINITIONS_SINCE, LOCKS_SINCE, REBUILT_INDEXES_SINCE
 from ..entry import Item, ItemKind, LoggedTransaction, Outcome, RequestId, RowClaimChange, Status, encode_outcome
 from ..errors import MalformedEntry
 from ..tables import Archive, Reference, State, save_reference
 from .digest import feed_outcome, new_digest
+from .indexes import rebuild_or_log
 from .ledger import Ledger
 from .locks import LockAction, Locks, LoggedLockRequest
 from .parts import Part, Parted, PartTable
@@ -136,7 +137,7 @@ class Draft:
         elif item.kind is ItemKind.LINEAGE:
             self._begin_lineage(item.payload)
         elif item.kind is ItemKind.PROTOCOL:
-            state.protocol = max(state.protocol, numbers_in(item)[0])
+            self._use_protocol(numbers_in(item)[0])
         elif item.kind is ItemKind.LOCK_STATE:
             store_lock_state(ledger.connection, item.payload, state)
         elif item.kind is ItemKind.REFERENCE:
@@ -148,6 +149,11 @@ class Draft:
             for origin in ledger.expire(state.version - versions, state.time - milliseconds):
                 digest.update(origin)
         state.digest = digest.digest()
+
+    def _use_protocol(self, protocol: int) -> None:
+        if self.state.protocol < REBUILT_INDEXES_SINCE <= protocol:
+            rebuild_or_log(self.ledger.connection)
+        self.state.protocol = max(self.state.protocol, protocol)
 
     def _use_sqlite(self, build: str, moving: bool) -> None:
         state, former = self.state, self.state.reference

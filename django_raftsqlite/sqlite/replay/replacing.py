@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import apsw
 
-from ...common.protocols import CLOCK_TOKENS_SINCE, DEFINITIONS_SINCE, LOCKS_SINCE
+from ...common.protocols import CLOCK_TOKENS_SINCE, DEFINITIONS_SINCE, LOCKS_SINCE, REBUILT_INDEXES_SINCE
 from .. import tables
 from ..entry import Outcome, Status, encode_outcome
 from ..errors import NodeFault
@@ -25,10 +25,11 @@ from ..file.copying import (
     pace,
     put_in_place,
 )
+from . import indexes
 from .draft import Draft
 from .locks import Locks, load_known
 from .parts import Incomplete
-from .restoring import Restore, assemble, left_tokens, unfit, write_state
+from .restoring import Restore, assemble, end_expiring_rows, left_tokens, unfit, write_state
 from .row_locks import drop_unclaimed, read_holders
 from .transactions import Decision
 
@@ -44,6 +45,7 @@ class Replacer:
     - :meth:`renew` writes the files anew with the same content, after one was removed or swapped for a copy.
     - :meth:`adopt` accepts another program's changes to the file.
     - :meth:`restore` copies a backup into the file, when the machine applies a restore.
+    - :meth:`rebuild_indexes` replaces what another SQLite has computed.
 
     The replacer keeps no state, and belongs to the thread that uses the state machine.
     """
@@ -72,15 +74,16 @@ class Replacer:
         self._machine.reset()
         self._machine.sync()
 
-    def adopt(self, index: int, term: int, *, foreign: bool = False) -> None:
+    def adopt(self, index: int, term: int, *, foreign: bool = False, replaced: bool = False) -> None:
         """Accept a file that another program has changed, and declare it the state after log entry ``index``.
 
         Use this only in a cluster of one node, where no other member has different content. A new lineage begins, so
         that no transaction based on the earlier content can commit. The state is durable when the method returns.
 
         ``term`` is the entry's term, and ``index`` 0 begins a new log. Pass ``foreign`` if the file may come from
-        another database: its record of backups is then deleted. The speculative connection must be rolled back first.
-        Raises OSError and apsw.Error.
+        another database: its record of backups is then deleted. Pass ``replaced`` if the file's log time may be
+        another one: its expiring rows then end, as in a restore. The speculative connection must be rolled back
+        first. Raises OSError and apsw.Error.
         """
         connection = self._file.connection
         tables.create(connection)  # a file from another site may lack the package's tables
@@ -111,6 +114,8 @@ class Replacer:
                 drop_unclaimed(connection, read_holders(connection), locks)
             if foreign:
                 tables.forget_backups(connection)
+            if replaced:
+                end_expiring_rows(connection)
             if index == 0:
                 tables.forget_log(connection)
             tables.save_number(connection, tables.UNLOGGED, max(index, 1))
@@ -118,6 +123,14 @@ class Replacer:
         except BaseException:
             connection.execute("ROLLBACK")
             raise
+        self._machine.reset()
+        self._machine.sync()
+
+    def rebuild_indexes(self) -> None:
+        """Rebuild all computed indexes or none, and sync the file. Raises UnfitRows, OSError and apsw.Error."""
+        with self._file.connection as connection:
+            if problem := indexes.rebuild(connection):
+                raise indexes.UnfitRows(problem)
         self._machine.reset()
         self._machine.sync()
 
@@ -201,6 +214,8 @@ class Replacer:
                     tables.save_number(connection, tables.DEFINITIONS, state.definitions)
                 locks.save(connection)
 
+            if state.protocol >= REBUILT_INDEXES_SINCE:  # the sender may have had another SQLite
+                indexes.log_problem(indexes.rebuild_copy(staged, self._file.registrars))
             write_state(staged, self._file.connection, save)
             self._file.watch.check_commits()
             self._copy_pages(staged, lambda: None)

@@ -32,6 +32,7 @@ from ..errors import MalformedEntry
 from ..file.copying import Layout, layout_of
 from ..file.recognition import damage_in, explain_non_database, uri_of
 from ..service_tables import EXPIRING_ROWS
+from . import indexes
 from .parts import PART_BYTES, Parted
 
 _KEPT = ("_raftsqlite_origin", "_raftsqlite_outcome", "_raftsqlite_meta", "_raftsqlite_protocol")
@@ -145,10 +146,24 @@ def send_file(path: Path, lineage: bytes, on_progress: Callable[[int], object] =
 # In the process that sends the restore -------------------------------------------------------------------------
 
 
+def check_restorable(connection: apsw.Connection, name: object) -> None:
+    """Check a writable copy of the database ``name``, for a backup or a restore, and rebuild any stale indexes.
+
+    The connection needs the project's functions. Raises UnfitFile and apsw.Error.
+    """
+    damage = damage_in(connection, "integrity_check")
+    if damage and indexes.computed_indexes(connection):
+        if problem := indexes.rebuild(connection):
+            raise UnfitFile(f"in {name}, {indexes.UnfitRows(problem)}")
+        damage = damage_in(connection, "integrity_check")
+    if damage:
+        raise UnfitFile(f"{name} is damaged: {damage}")
+
+
 def prepare(source: Path, target: Path, layout: Layout, registrars: Iterable[Registrar], mode: int = 0o600) -> None:
     """Copy the SQLite database ``source`` to the new file ``target``, and make the copy fit for a restore.
 
-    The copy must pass PRAGMA integrity_check and have the text encoding in ``layout``. It gets the page size in
+    The copy must pass :func:`check_restorable` and have the text encoding in ``layout``. It gets the page size in
     ``layout``, and loses the package's own tables. ``source`` may be open elsewhere, and may have a -wal file.
     Raises UnfitFile, OSError and apsw.Error.
     """
@@ -168,11 +183,10 @@ def prepare(source: Path, target: Path, layout: Layout, registrars: Iterable[Reg
             writer.pragma("journal_mode", "delete")
             writer.pragma("synchronous", 0)
             try:
-                if damage := damage_in(writer, "integrity_check"):
-                    raise UnfitFile(f"{source} is damaged: {damage}")
+                check_restorable(writer, source)
                 tokens = writer.table_exists("main", "_raftsqlite_meta") and tables.load_number(writer, "tokens")
                 tables.drop_internal_tables(writer)
-                _end_keys(writer)
+                end_expiring_rows(writer)
                 if not writer.execute("SELECT 1 FROM sqlite_schema LIMIT 1").fetchall():
                     raise UnfitFile(f"{source} has no tables: loading it would delete everything")
                 found = layout_of(writer)
@@ -219,8 +233,8 @@ def _raise_counters(connection: apsw.Connection, counters: Mapping[str, int]) ->
             connection.execute("INSERT INTO sqlite_sequence VALUES (?, ?)", (name, last))
 
 
-def _end_keys(connection: apsw.Connection) -> None:
-    """Delete all cache entries and all expiring keys from a database that is to be restored."""
+def end_expiring_rows(connection: apsw.Connection) -> None:
+    """Delete all that expires by log time, such as cache entries, from a database that leaves its clock behind."""
     for table, which in EXPIRING_ROWS.items():
         if connection.execute("SELECT 1 FROM sqlite_schema WHERE name = ?", (table,)).fetchall():
             connection.execute(f"DELETE FROM {table} WHERE {which}")

@@ -14,7 +14,7 @@ import pytest
 
 from django_raftsqlite import notices
 from django_raftsqlite.sqlite import service_tables
-from django_raftsqlite.sqlite.replay.restoring import _end_keys
+from django_raftsqlite.sqlite.replay.restoring import end_expiring_rows
 
 pytestmark = pytest.mark.slow
 
@@ -145,7 +145,7 @@ class TestTheServices:
     def test_a_restore_deletes_only_what_expires_by_log_time(self, copy: apsw.Connection) -> None:
         left = "SELECT (SELECT count(*) FROM raftsqlite_cache), group_concat(key) FROM raftsqlite_keys"
         assert copy.execute(left).get[0] == 1
-        _end_keys(copy)
+        end_expiring_rows(copy)
         assert copy.execute(left).get == (0, "lasting")
 
 
