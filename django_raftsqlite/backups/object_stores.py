@@ -20,11 +20,8 @@ from pathlib import Path
 from posixpath import join, normpath
 from typing import IO, Any
 
-from django.conf import settings
 from django.core.files.base import File
-from django.core.files.storage import Storage, storages
-
-from ..common.interruptions import raise_if_interruption
+from django.core.files.storage import Storage
 
 PIECE = 4 * 1024 * 1024
 """Bytes per request; Google requires a multiple of 256 KiB."""
@@ -69,16 +66,6 @@ class Store:
         saved: str = self.storage.save(path, File(content, path))
         return saved
 
-    def is_served(self) -> bool:
-        """Return whether the files share a bucket with uploads or static files. Such a bucket may be public."""
-        for alias in ("default", "staticfiles"):
-            try:
-                if (bucket := _bucket(self.storage)) and bucket == _bucket(storages[alias]):
-                    return True
-            except Exception as error:  # a fault in another storage must not stop a backup
-                raise_if_interruption(error, foreign=True)
-        return False
-
     def _key(self, path: str) -> str:
         """Return the file's full name in the store."""
         return normpath(join(self.storage.location, path)).lstrip("/")
@@ -92,11 +79,6 @@ class FileSystem(Store):
         storage.file_permissions_mode = storage._file_permissions_mode or 0o600
         super().__init__(storage)
 
-    def is_served(self) -> bool:
-        """Return whether the files lie below ``MEDIA_ROOT``, which is the default location, or ``STATIC_ROOT``."""
-        roots = filter(None, (settings.MEDIA_ROOT, settings.STATIC_ROOT))
-        return any(Path(self.storage.location).resolve().is_relative_to(Path(root).resolve()) for root in roots)
-
     def save(self, path: str, content: Any) -> str:
         file, mode = Path(self.storage.path(path)), self.storage.file_permissions_mode
 
@@ -108,10 +90,6 @@ class FileSystem(Store):
 
         saved: str = self.storage.save(path, Private(content, path))
         return saved
-
-
-def _bucket(storage: Any) -> str | None:
-    return getattr(storage, "bucket_name", None) or getattr(storage, "azure_container", None)
 
 
 def _private_copy(original: Any) -> Any:

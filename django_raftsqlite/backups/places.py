@@ -20,6 +20,7 @@ from ..common import files
 from ..common.interruptions import raise_if_interruption
 from ..common.temporary import abandoned, machine_tag, mark_in_use
 from ..node.api import ArchiveStore
+from .fitness import why_unfit
 from .object_stores import store_of
 
 BLOCK = 1024 * 1024
@@ -134,10 +135,6 @@ class StoragePlace:
     def __str__(self) -> str:
         return f"{self._prefix}/ in {self._label}"
 
-    def is_served(self) -> bool:
-        """Return whether the place is among the files that visitors download."""
-        return self._store.is_served()
-
     def _name(self, name: str) -> str:
         return f"{self._prefix}/{name}".strip("/")
 
@@ -167,6 +164,8 @@ class StoragePlace:
     def write(self, name: str, source: IO[bytes], on_progress: Callable[[int], object]) -> None:
         path = self._name(name)
         with _place_errors(f"{path} in {self._label} cannot be written"):
+            if (why := why_unfit(self._given)) is not None:
+                raise PlaceError(f"{self._label} {why}")
             if self._storage.exists(path):
                 raise PlaceError(f"{path} already exists in {self._label}")
             saved = self._store.save(path, _CountingReader(source, on_progress))

@@ -78,12 +78,6 @@ def take_backup(
     except BackupFailed as error:
         tell(manifest=None, seconds=monotonic() - began, error=error)
         raise
-    if isinstance(place, StoragePlace) and place.is_served():
-        logger.warning(
-            "%s is among the uploads or static files, so the backups may be public: name a separate bucket, "
-            "container or location in that storage's OPTIONS",
-            place,
-        )
     _note(config, place, manifest)
     tell(manifest=manifest, seconds=monotonic() - began, error=None)
     return manifest

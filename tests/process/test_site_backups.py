@@ -250,12 +250,17 @@ def test_a_backup_leaves_the_node_its_reserve(site, kept):
     assert "copying" not in site.raft("backup --database default", status=1)
 
 
-def test_files_of_backups_are_private_and_a_public_directory_is_reported(tmp_path, kept, capfd):
-    with RunningStore(tmp_path / "site", directory(kept), f"MEDIA_ROOT = {str(tmp_path)!r}") as site:
+def test_files_of_backups_are_private(tmp_path, kept):
+    with RunningStore(tmp_path / "site", directory(kept)) as site:
         site("migrate()")
         site.raft("backup")
         site("archived()")
     assert {path.stat().st_mode & 0o777 for path in kept.rglob("*") if path.is_file() and path.stat().st_size} == {
         0o600
     }
-    assert "the backups may be public" in capfd.readouterr().err
+
+
+def test_nothing_is_stored_among_the_uploads(tmp_path, kept):
+    with RunningStore(tmp_path / "site", directory(kept), f"MEDIA_ROOT = {str(tmp_path)!r}") as site:
+        assert "visitors could download" in site.raft("backup --database default", status=1)
+    assert [path for path in kept.rglob("*") if path.is_file()] == []

@@ -292,7 +292,8 @@ def test_backups_inherit_nothing_that_makes_uploads_public(make: Make) -> None:
             assert re.search("public|AllUsers", str(send.call_args_list)), "the project's own storage is unchanged"
 
 
-def test_a_bucket_that_also_holds_the_uploads_is_recognized(settings: Callable[[str], Settings], make: Make) -> None:
+def test_a_bucket_that_also_holds_the_uploads_is_refused(settings: Callable[[str], Settings], make: Make) -> None:
     with override_settings(STORAGES={"default": settings("uploads")}):
-        assert StoragePlace(storages["default"], "raftsqlite", "the store").is_served()
-        assert not StoragePlace(make(), "raftsqlite", "the store").is_served()
+        with pytest.raises(PlaceError, match="the store is among the uploads"):
+            StoragePlace(storages["default"], "raftsqlite", "the store").write("backup", io.BytesIO(b"x"), int)
+        StoragePlace(make(), "raftsqlite", "the store").write("backup", io.BytesIO(b"x"), int)
