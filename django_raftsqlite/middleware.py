@@ -141,14 +141,7 @@ class SessionConsistencyMiddleware:
         return found
 
     def _finished(self, request: HttpRequest, response: HttpResponseBase, session: UserSession) -> HttpResponseBase:
-        if session.unread is not None:
-            # The view took the user for a stranger, and the response deletes the cookie of the session.
-            logger.warning("a session could not be read from the cache: %s", session.unread)
-            if not _is_repeatable(request, session):
-                response = HttpResponseServerError("Your session could not be read.", content_type="text/plain")
-            else:
-                response = self.unavailable(request, Unavailable(str(session.unread)))
-        elif response.status_code == HttpResponseServerError.status_code:
+        if response.status_code == HttpResponseServerError.status_code:
             response = self._refusal(request, session.failure, session) or response
         if session.seen.keys() & session.used.keys():
             patch_vary_headers(response, [self.header_name, "Cookie"])

@@ -14,54 +14,35 @@ from django.conf import settings
 from django.core.cache.backends.base import DEFAULT_TIMEOUT
 from django.utils.module_loading import import_string
 
-from .. import exceptions
 from .lock import Lock
 from .options import alias_of
 from .registry import process_cache
 from .standard import StandardCache, awaited
-from .statements import DELETE_LIKE
+from .statements import ADD, DELETE_LIKE, PERSIST
 from .values import MISSING
 
 
 class GroupCache(StandardCache):
-    """A replicated cache: reads are local, and a write returns when this machine has applied it.
+    """A replicated cache: a read sees every write that has returned, and a write takes effect or raises.
 
     Caches with the same ``LOCATION`` and ``KEY_PREFIX`` share their entries. docs/cache.md describes the settings.
 
     In a pattern, ``*`` is any text and ``?`` is one character. ``itersize`` tunes Redis, and has no effect here.
 
-    ``OPTIONS["wait"]`` changes which writes wait. With any of these values, ``clear`` and ``delete_pattern`` wait,
-    and may raise an error:
+    With ``OPTIONS["IGNORE_EXCEPTIONS"]``, a call that fails with OperationalError or DataError is logged. ``get``
+    then returns its default, ``get_many`` an empty dict, ``set_many`` all its keys, ``has_key`` False, and
+    ``get_or_set`` the computed value. ``keys`` finds nothing, and other methods return None. Sessions and locks still
+    raise.
 
-    - With ``True``, a write raises an error instead of being dropped. Users see their own writes on every machine.
-    - With ``"sessions"``, only sessions wait. ``set``, ``touch`` and ``delete`` of other keys return at once. Other
-      processes see them a moment later, which is too late for a throttle.
-    - With ``False``, sessions do not wait either.
+    If the site's database has a weaker read level than ``"current"``:
 
-    Between machines:
+    - Whoever sees a cache write also sees the rows that its author had committed before. For that, the next query
+      waits for the database to catch up.
+    - If that takes more than a second, the query returns the older rows. ``set``, ``set_many`` and ``get_or_set`` of
+      a key that was missed before then raise Unavailable.
 
-    - A write does not wait for a machine that is more than 10 ms away, or that lags by more than 0.1 s.
-    - Whoever sees a cache write also sees the rows that its author had committed before. For that, a miss asks the
-      cache's leader, and the next query waits for the database to catch up.
-    - If catching up takes more than a second, the query returns the older rows. This machine's ``set`` then deletes
-      its key instead of storing a value. So does a ``set`` in a transaction whose snapshot is older than the latest
-      cache write. ``add``, and ``set`` with ``nx`` or ``xx``, store their value all the same.
-    - A process waits once for a missing leader, and then drops writes at once. That wait is 0.2 s, or an election
-      timeout if machines went silent.
-    - After a dropped ``delete_pattern`` or ``clear``, or more than 10,000 dropped keys, the cache is emptied.
-      Sessions and locks stay.
-    - On a machine that has never caught up, ``get`` always misses, and reading a session raises an error.
-    - Restoring the cache's own database leaves it empty.
-
-    In a transaction that has written:
-
-    - ``set`` and ``touch`` answer at once, and ``delete_pattern`` returns 0. They are awaited after COMMIT. Locks,
-      sessions, ``add``, ``incr``, ``get_or_set`` and the ``delete`` of an existing key wait.
-    - Deletions are repeated after COMMIT. Those by name spare keys that the transaction has set or added.
-    - If ``LOCATION`` is the site's own database, cache writes are part of the transaction, and can raise its errors.
-      A rollback undoes them and their locks, but an entry from before the transaction stays deleted.
-    - Such a write stays behind a queued or dropped write of its key. If it needs an answer, it waits for
-      ``lease_timeout``. It fails in a migration, in a test, and after ``select_for_update()`` or ``BEGIN IMMEDIATE``.
+    Deletions within ``atomic()`` are repeated after COMMIT. Those by name spare keys that the transaction has set or
+    added since. Restoring the cache's own database leaves it empty.
 
     Timeouts use the cluster's clock, and in tests ``time.time()``. If several threads of a process miss in
     ``get_or_set``, only one calls the function. A value whose class no longer exists is a miss, but
@@ -70,11 +51,11 @@ class GroupCache(StandardCache):
     These differ from django-redis:
 
     - ``[`` and a backslash are ordinary characters in a pattern.
-    - ``set`` and ``delete_many([])`` return None. ``set_many`` returns the keys that were not stored.
+    - ``set`` and ``delete_many([])`` return None. ``set_many`` returns a list.
     - ``touch(key, None)`` returns whether the key exists, and ``ttl`` rounds up.
     - ``incr`` beyond 64 bits raises OverflowError. ``incr_version`` gives the default timeout.
     - ``lock()`` expires after 60 s, unless you pass ``timeout=None``. A lock raises OperationalError in place of
-      LockError. A ``with`` block whose lock has expired only logs a warning.
+      LockError. A ``with`` block whose lock has expired raises LockLost.
     - There are no hashes, sets, ``client``, ``prefix`` or ``get_redis_connection``.
     """
 
@@ -88,11 +69,12 @@ class GroupCache(StandardCache):
     def pttl(self, key: Any, version: int | None = None) -> int | None:
         """As ttl(), in milliseconds."""
         name = self.make_and_validate_key(key, version=version)
-        with self._errors():
-            _, left = process_cache(self._alias).entry(self._space, name)
-        if left <= 0 or self._look(name)[1]:
-            return 0
-        return None if left == inf else int(left)
+        with self._failures_of(key):
+            stored, left = self._caught_up(key).entry(self._space, name)
+            if left <= 0 or self._load(name, stored) is MISSING:
+                return 0
+            return None if left == inf else int(left)
+        return None
 
     def expire(self, key: Any, timeout: Any, version: int | None = None) -> bool:
         """Give an entry a new timeout, in seconds or as a timedelta. Return whether the entry exists."""
@@ -111,9 +93,9 @@ class GroupCache(StandardCache):
         """As expire_at(), with Unix time in milliseconds."""
         return self.expire_at(key, when if isinstance(when, datetime) else when / 1000, version)
 
-    def persist(self, key: Any, version: int | None = None) -> bool:
+    def persist(self, key: Any, version: int | None = None) -> Any:
         """Remove an entry's timeout, and return whether it had one."""
-        return self._touch(key, None, version, persist=True)
+        return self._change_timeout(key, version, PERSIST)
 
     # ---- patterns
 
@@ -130,11 +112,9 @@ class GroupCache(StandardCache):
     ) -> Iterator[str]:
         """Yield the keys that match a pattern. Each value is loaded, since an unreadable entry counts as missing."""
         prefix, glob = self._glob(search, version)
-        local = process_cache(self._alias)
-        with self._errors():
-            for name in local.candidates(self._space, glob):
-                stored = local.get(self._space, name)
-                if stored is not None and self._values.load(name, stored) is not MISSING:
+        with self._failures_of(search):
+            for name in self._caught_up(search).candidates(self._space, glob):
+                if self._readable(name) is not None:
                     yield name.removeprefix(prefix)
 
     def delete_pattern(
@@ -143,13 +123,12 @@ class GroupCache(StandardCache):
         version: int | None = None,
         *,
         itersize: int | None = None,  # noqa: ARG002
-    ) -> int:
+    ) -> Any:
         """Delete the keys that match a pattern, and return the number of removed entries."""
         _, glob = self._glob(pattern, version)
-        now = -1
-        with suppress(exceptions.Error):
-            now = process_cache(self._alias).now()
-        return self._delete_like(glob, (DELETE_LIKE, (self._space, glob, now)))
+        with self._failures_of(pattern):
+            return self._delete_like(glob, (DELETE_LIKE, (self._space, glob, process_cache(self._alias).now())))
+        return None
 
     def _glob(self, pattern: str, version: int | None) -> tuple[str, str]:
         """Return the prefix that the key function adds, and the pattern as a SQLite GLOB."""
@@ -167,15 +146,19 @@ class GroupCache(StandardCache):
 
     def incr(self, key: Any, delta: Any = 1, version: int | None = None, *, ignore_key_check: bool = False) -> Any:
         """See BaseCache. With ``ignore_key_check``, a missing key starts at 0 and never expires."""
-        while True:
-            try:
-                return super().incr(key, delta, version)
-            except ValueError:
-                if not ignore_key_check:
-                    raise
-                if self.add(key, delta, None, version):
-                    return delta
-                ignore_key_check = self.has_key(key, version)  # somebody else has added it
+        if not ignore_key_check:
+            return super().incr(key, delta, version)
+        with self._failures_of(key):
+            with suppress(ValueError):
+                return self._increase(key, delta, version)
+            while not self._put_if(ADD, key, delta, None, version):  # somebody else has added it
+                try:
+                    return self._increase(key, delta, version)
+                except ValueError:
+                    if self._readable(self.make_key(key, version=version)) is not None:
+                        raise
+            return delta
+        return None
 
     def lock(
         self,
@@ -223,9 +206,3 @@ def group_caches() -> dict[str, str]:
             if isinstance(backend, type) and issubclass(backend, GroupCache):
                 found[name] = alias_of(given.get("LOCATION"))
     return found
-
-
-def watch_hosted_cache(using: str, **_: object) -> None:
-    """Make the hosting process retry the deletions of ended processes, even if it never uses the cache itself."""
-    if using in group_caches().values():
-        process_cache(using)

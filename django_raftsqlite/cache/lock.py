@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import random
 import secrets
@@ -17,18 +16,17 @@ from math import inf
 from typing import Any
 from weakref import WeakValueDictionary
 
-from django.db import Error, NotSupportedError, OperationalError
+from django.db import OperationalError
 from django.utils.encoding import force_bytes
 
 from .. import exceptions
 from ..common.interruptions import Event
+from ..errors import LockLost
 from ..gateway import uptime
+from .failures import RAISED
 from .registry import process_cache
 from .standard import StandardCache, awaited
 from .statements import ADD, EXTEND, RELEASE, RENEW, Asked
-from .values import MISSING
-
-logger = logging.getLogger("django_raftsqlite.cache")
 
 POLLERS = 4
 """However many wait for one lock in a process, together they try it only as often as this many would."""
@@ -42,7 +40,7 @@ class Lock:
     """A lock that avoids duplicate work, as long as the work takes less than ``timeout`` seconds.
 
     As a context manager, sync or async, it waits for ``blocking_timeout`` seconds (None: forever), and then raises
-    OperationalError.
+    OperationalError. If the lock has expired before the block ends, the block raises LockLost.
 
     Threads and tasks may share the object, and each keeps the token that it acquired the lock with. A caller without
     a token acts for the latest holder, unless ``thread_local`` is True.
@@ -119,18 +117,14 @@ class Lock:
             waiters.discard(me)
 
     def _try(self, mine: int, cancelled: Event) -> bool:
-        if self._cache._look(self.name)[0] is not None:  # a local read costs the cluster nothing
+        if self.locked():  # a read costs the cluster nothing
             return False
         try:
-            added = self._cache._put_if(ADD, self._key, mine, self.timeout, self._version, lasting=True)
+            with RAISED:
+                added = self._cache._put_if(ADD, self._key, mine, self.timeout, self._version, lasting=True)
         except BaseException:
             self._abandon(mine)  # the write may still be committed
             raise
-        if added is None:
-            raise NotSupportedError(
-                f"cache.lock({self._key!r}) needs a cluster whose members all run a release that has GroupCache: "
-                "upgrade the others first"
-            )
         if added and cancelled.is_set():
             self._abandon(mine)
         return added
@@ -138,11 +132,11 @@ class Lock:
     # ---- holding
 
     def locked(self) -> bool:
-        """Return whether anybody holds the lock, as far as this machine knows."""
+        """Return whether anybody holds the lock."""
         return self._holder() is not None
 
     def owned(self) -> bool:
-        """Return whether the caller holds the lock, as far as this machine knows."""
+        """Return whether the caller holds the lock."""
         mine = self._token()
         return mine is not None and self._holder() == mine
 
@@ -159,9 +153,9 @@ class Lock:
         return await awaited(self._prolong, self._token(), additional_time, RENEW if replace_ttl else EXTEND)
 
     def _holder(self) -> object:
-        with self._cache._errors():
-            stored = process_cache(self._cache._alias).get(self._cache._space, self.name, lasting=True)
-        return None if stored is None or self._cache._values.load(self.name, stored) is MISSING else stored
+        with RAISED:
+            process_cache(self._cache._alias).store.await_current()
+            return self._cache._readable(self.name)
 
     def _prolong(self, mine: int | None, seconds: float | None, sql: str) -> bool:
         if self.timeout is None:
@@ -190,8 +184,6 @@ class Lock:
             raise
 
     def _give_back(self, mine: int) -> bool:
-        with self._cache._errors():
-            process_cache(self._cache._alias).keep_deleted([(self._cache._space, self.name)], mine)
         return self._changes(self._release(mine))
 
     def _release(self, mine: int) -> Asked:
@@ -200,11 +192,12 @@ class Lock:
     def _abandon(self, mine: int) -> None:
         """Queue a release behind this process's earlier writes, without waiting."""
         with suppress(exceptions.Error):  # then the lock ends with its timeout
-            process_cache(self._cache._alias).store.batches.send([self._release(mine)], patient=False)
+            process_cache(self._cache._alias).store.send([self._release(mine)])
 
     def _changes(self, asked: Asked) -> bool:
-        done = self._cache._execute([asked], [(self._cache._space, self.name)])
-        return done is not None and bool(done[-1].rows)
+        with RAISED:
+            done = self._cache._write([asked])
+        return bool(done[-1].rows)
 
     # ---- ownership
 
@@ -230,16 +223,11 @@ class Lock:
             raise OperationalError(f"cache.lock({self._key!r}) was not free{within}")
         return self
 
-    def _left(self, outcome: bool | Error) -> None:
-        if isinstance(outcome, Error):
-            logger.warning(
-                "cache.lock(%r) could not be released, and stays locked for up to %s s: %s",
-                self._key,
-                self.timeout,
-                outcome,
-            )
-        elif not outcome:
-            logger.warning("cache.lock(%r) expired after %s s, before its holder was done", self._key, self.timeout)
+    def _lost(self) -> LockLost:
+        return LockLost(
+            f"cache.lock({self._key!r}) expired or was deleted before its block ended, so another process may have "
+            f"held it meanwhile. Its timeout is {self.timeout} s: pass a longer one, or use locks.lock()."
+        )
 
     def __enter__(self) -> Lock:
         return self._entered(self.acquire())
@@ -247,17 +235,13 @@ class Lock:
     async def __aenter__(self) -> Lock:
         return self._entered(await self.aacquire())
 
-    def __exit__(self, *exc_info: object) -> None:
-        try:
-            self._left(self.release())
-        except Error as problem:
-            self._left(problem)
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if self._token() is not None and not self.release() and kind is None:
+            raise self._lost()
 
-    async def __aexit__(self, *exc_info: object) -> None:
-        try:
-            self._left(await self.arelease())
-        except Error as problem:
-            self._left(problem)
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if self._token() is not None and not await self.arelease() and kind is None:
+            raise self._lost()
 
 
 def _number(token: str | bytes | None) -> int:

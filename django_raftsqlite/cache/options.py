@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import cache
-from importlib import import_module
-from typing import Any, Literal
+from typing import Any, NamedTuple
 
 from django.core.exceptions import ImproperlyConfigured
 
@@ -17,27 +15,37 @@ MAX_BYTES = 64 * MIB
 MAX_VALUE_BYTES = 8 * MIB
 """The default size of the largest value."""
 
-SESSIONS = "django.contrib.sessions."
-"""The key prefix of Django's own session engines."""
-
-NAMES = ("wait", "MAX_BYTES", "MAX_VALUE_BYTES", "MAX_ENTRIES", "CULL_FREQUENCY")
+NAMES = ("IGNORE_EXCEPTIONS", "MAX_BYTES", "MAX_VALUE_BYTES", "MAX_ENTRIES", "CULL_FREQUENCY")
 
 
-def read_options(given: Mapping[str, Any]) -> tuple[bool | Literal["sessions"] | None, int, int]:
-    """Check a cache's ``OPTIONS``, and return "wait", MAX_BYTES and MAX_VALUE_BYTES. Raises ImproperlyConfigured."""
+class Options(NamedTuple):
+    """A cache's ``OPTIONS``, except for those that Django reads."""
+
+    ignore_exceptions: bool
+    max_bytes: int
+    max_value_bytes: int
+
+
+def read_options(given: Mapping[str, Any]) -> Options:
+    """Check and return a cache's ``OPTIONS``. Raises ImproperlyConfigured."""
     for name in given:
-        if name not in NAMES:
+        if name not in {*NAMES, "wait"}:
             raise ImproperlyConfigured(f"CACHES: GroupCache has no option {name!r}, only {listed(NAMES)}.")
-    wait = given.get("wait")
-    if not isinstance(wait, bool | None) and wait != "sessions":
-        raise _wrong("wait", wait, 'True, False or "sessions", or leave it out')
+    if (wait := given.get("wait")) is not None and wait is not True:
+        raise ImproperlyConfigured(
+            f'CACHES: OPTIONS["wait"] of a GroupCache is {wait!r}, but every write now waits until it is stored. '
+            "Delete the option, and use set_many() to write many keys at once."
+        )
+    ignore = given.get("IGNORE_EXCEPTIONS", False)
+    if not isinstance(ignore, bool):
+        raise _wrong("IGNORE_EXCEPTIONS", ignore, "True or False")
     size = given.get("MAX_BYTES", MAX_BYTES)
     if type(size) is not int or size < MIB:
         raise _wrong("MAX_BYTES", size, f"a number of bytes, at least {MIB}")
     largest = given.get("MAX_VALUE_BYTES", min(MAX_VALUE_BYTES, size))
     if type(largest) is not int or not 0 < largest <= size:
         raise _wrong("MAX_VALUE_BYTES", largest, f'a number of bytes up to OPTIONS["MAX_BYTES"], which is {size}')
-    return wait, size, largest
+    return Options(ignore, size, largest)
 
 
 def _wrong(name: str, value: object, expected: str) -> ImproperlyConfigured:
@@ -46,13 +54,3 @@ def _wrong(name: str, value: object, expected: str) -> ImproperlyConfigured:
 
 def alias_of(location: object) -> str:
     return str(location or "cache")
-
-
-@cache
-def session_keys(engine: str) -> tuple[tuple[str, ...], ...]:
-    """Return the key prefixes of all sessions, of those in no database, and of those that Django's own code saves."""
-    standard, store = import_module(f"{SESSIONS}backends.cache").SessionStore, import_module(engine).SessionStore
-    prefix = getattr(store, "cache_key_prefix", SESSIONS)
-    only_here = (prefix,) if prefix and issubclass(store, standard) else ()
-    # Django's save() creates a session with add(), so its set() only ever changes one.
-    return (SESSIONS, prefix), only_here, only_here if store.save is standard.save else ()

@@ -1,23 +1,22 @@
 """Causal order: a process that sees a cache write also sees its author's earlier commits to the site's database.
 
-The two are separate clusters, so a machine may apply "delete the key" before "update the row", and fill the cache
-with the old row. To prevent that, each write raises a *mark*: the position of the author's database. A process that
-has read the cache reaches the mark before it next reads that database. If it cannot, it stores nothing.
+The two are separate clusters, so a machine may apply "delete the key" before "update the row". A current read waits
+for the row anyway, but a weaker one could fill the cache with the old row. To prevent that, each write raises a
+*mark*: the position of the author's database. A process that has read the cache reaches the mark before it next reads
+that database. If it cannot, it refuses to fill the keys that it has missed.
+
+A mark that the database does not have shows that the database was replaced. The cache is then emptied.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
-from typing import Any, NamedTuple
 
 from ..consistency import used_databases
 from ..exceptions import Error
-from ..gateway import Gateway, Position, uptime
-from ..gateway.connections import is_writing, snapshot
-from .outage import Outage
+from ..gateway import NEWEST, Gateway, Position, uptime
 from .statements import CLEAR_ALL_PASSING, MARK, RAISE_MARK, REPLACE_MARK, Asked
 from .store import Store
 
@@ -29,30 +28,21 @@ PAUSE_MS = 5000
 """Milliseconds until a read waits again after one has given up."""
 
 _missed: ContextVar[frozenset[Marks]] = ContextVar("django_raftsqlite.cache.missed", default=frozenset())
-"""The caches in which this thread or task has had a miss since it last read the site."""
-
-
-class Miss(NamedTuple):
-    """The state at a cache miss: the count of stale reads, and tests of whether an old snapshot was read since."""
-
-    stale_reads: int
-    old_snapshots: Sequence[Callable[[], bool]]
+"""The caches in which this thread or task has had a miss that may be stale, since it last read the site."""
 
 
 class Marks:
     """This process's access to the marks in one cache database.
 
     Any thread may use the object; a race only repeats a check. Each read of the cache assigns a new object to
-    ``seen``, which is the only cost of a hit. ``send`` queues statements for the cache's cluster.
+    ``seen``, which is the only cost of a hit. ``stale_reads`` counts the reads of the site that missed a mark.
     """
 
-    def __init__(self, alias: str, store: Store, outage: Outage, send: Callable[[list[Asked]], object]) -> None:
+    def __init__(self, alias: str, store: Store) -> None:
         self.seen: object = None
+        self.stale_reads = 0
         self._alias = alias
         self._store = store
-        self._outage = outage
-        self._send = send
-        self._stale_reads = 0
         self._sites: dict[str, Gateway] = {}
         self._checked: dict[str, object] = {}
         self._reached: dict[str, Position] = {}
@@ -71,68 +61,39 @@ class Marks:
                     continue
                 position, mark = site.position(), self._mark(alias)
                 if mark is not None and mark.lineage != position.lineage:
-                    self._catch_up(alias, wait=True)
+                    self._catch_up(alias)
                 if mark is None or not mark.includes(position):
                     statements.append((RAISE_MARK, (alias, *position)))
         return statements
 
-    def may_store(self, miss: Miss | None) -> bool:
-        """Return False if a value may come from a state of the site's database that is older than the mark."""
-        if miss is not None and (miss.stale_reads != self._stale_reads or any(read() for read in miss.old_snapshots)):
-            return False
-        return all(self._catch_up(alias, wait=False) for alias in list(self._behind))
-
     # ---- readers
 
-    def missed(self, transactions: Sequence[Any]) -> Miss:
-        """Record a miss. ``transactions`` are the caller's connections with an open transaction."""
-        snapshots = {each.alias: found for each in transactions if (found := snapshot(each)) is not None}
-        if not snapshots:
-            # In a transaction that writes, reads see the newest state anyway, and must not wait.
-            if not self._store.alone and not any(map(is_writing, transactions)):
-                _missed.set(_missed.get() | {self})
-            return Miss(self._stale_reads, ())
-        confirmed = self._confirm()
-        old = [read for alias, (base, read) in snapshots.items() if not confirmed or self._is_old(alias, base)]
-        return Miss(self._stale_reads, old)
+    def missed(self) -> int:
+        """Record a miss, and return ``stale_reads``."""
+        if self._store.may_lag():
+            _missed.set(_missed.get() | {self})
+        return self.stale_reads
 
-    def before_read(self, alias: str, wait: bool) -> None:
+    def before_read(self, alias: str, level: str) -> None:
         """Reach the mark of a database that is about to be read, or count the read as stale. Never raises."""
-        seen, missed = self.seen, _missed.get()
-        if (self._checked.get(alias) is seen and self not in missed) or self._site(alias) is None:
+        may_lag = level not in NEWEST
+        seen, unconfirmed = self.seen, may_lag and self in _missed.get()
+        if (self._checked.get(alias) is seen and not unconfirmed) or self._site(alias) is None:
             return
-        if self in missed:
+        if unconfirmed:
             # The key may be missing here for an older reason, while its latest deletion is still on its way.
-            _missed.set(missed - {self})
-            wait = True  # even under reads("local"), or no such page would ever be cached
-            if not self._confirm():
-                self._stale_reads += 1
+            _missed.set(_missed.get() - {self})
+            try:
+                self._store.await_current(CATCH_UP_SECONDS)
+            except Error:
+                self.stale_reads += 1
             seen = self.seen = object()
-        if self._catch_up(alias, wait=wait):
+        if self._catch_up(alias):
             self._checked[alias] = seen
-        else:
-            self._stale_reads += 1
+        elif may_lag:
+            self.stale_reads += 1
 
-    def _confirm(self) -> bool:
-        """Wait until this machine has all marks that were raised anywhere; return False if that fails."""
-
-        def confirmed(seconds: float) -> bool:
-            with suppress(Error):
-                if seconds:
-                    self._store.read_barrier(seconds)
-                    return True
-            return False
-
-        return self._store.alone or self._outage.wait(confirmed, CATCH_UP_SECONDS)
-
-    def _is_old(self, alias: str, base: tuple[bytes, int]) -> bool:
-        mark = None if self._site(alias) is None else self._mark(alias)
-        if mark is None or Position(*base).includes(mark):
-            return False
-        self._catch_up(alias, wait=mark.lineage != base[0])  # an obsolete mark must not stay
-        return True
-
-    def _catch_up(self, alias: str, *, wait: bool) -> bool:
+    def _catch_up(self, alias: str) -> bool:
         """Return whether this machine's node of a database includes the mark."""
         site, mark = self._site(alias), self._mark(alias)
         if site is not None and mark is not None and mark != self._reached.get(alias):
@@ -140,15 +101,11 @@ class Marks:
                 if site.position().includes(mark):
                     self._reached[alias] = mark
                 elif not self._is_obsolete(alias, mark):
-                    if not wait or uptime() < self._behind.get(alias, 0):
+                    if uptime() < self._behind.get(alias, 0):
                         return False
                     if not site.reach(mark, timeout=CATCH_UP_SECONDS):
                         self._empty(alias, mark, site.position())
-            except Error as error:
-                if alias not in self._behind:
-                    logger.warning(
-                        "the cache stores nothing until database %r has caught up on this node: %s", alias, error
-                    )
+            except Error:
                 self._behind[alias] = uptime() + PAUSE_MS
                 return False
         self._behind.pop(alias, None)
@@ -162,7 +119,7 @@ class Marks:
         """Empty the cache, because its values come from a state that the database no longer has."""
         logger.warning("the cache is emptied, except for sessions and locks: database %r was replaced", alias)
         self._obsolete[alias] = mark, uptime() + PAUSE_MS
-        self._send([(CLEAR_ALL_PASSING, ()), (REPLACE_MARK, (*position, alias, *mark))])
+        self._store.send([(CLEAR_ALL_PASSING, ()), (REPLACE_MARK, (*position, alias, *mark))])
 
     def _mark(self, alias: str) -> Position | None:
         try:

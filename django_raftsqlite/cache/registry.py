@@ -4,29 +4,31 @@ from __future__ import annotations
 
 from typing import Any
 
+from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections
+from django.db import DEFAULT_DB_ALIAS, connections
 
 from ..common.wording import listed
+from ..configuration import configure
+from ..configuration.purposes import is_routed_to
 from ..consistency import before_read
 from ..gateway import Registry, gateway
 from ..gateway.connections import has_node, in_tests
 from .process import ProcessCache
-from .store import MemoryStore, NodeStore, Store, TestDatabaseStore
+from .store import MemoryStore, NodeStore, TestDatabaseStore
 
 
 def process_cache(alias: str) -> ProcessCache:
-    """Return this process's view of the cache in a database. Raises ImproperlyConfigured."""
+    """Return this process's access to the cache in a database. Raises ImproperlyConfigured."""
     return _caches.get(alias)
 
 
 def _open(alias: str, in_memory: bool) -> ProcessCache:
-    wrapper_of(alias)
+    wrapper = wrapper_of(alias)
+    if in_memory:
+        return ProcessCache(alias, MemoryStore())
     on_node = TestDatabaseStore if in_tests() else NodeStore
-    store: Store = MemoryStore() if in_memory else on_node(alias, gateway(alias))
-    if alias in _caches.opened:  # first, so that the new cache adopts the keys that the old one owes
-        _caches.opened[alias][1].close()
-    return ProcessCache(alias, store)
+    return ProcessCache(alias, on_node(alias, gateway(alias), configure(alias, wrapper.settings_dict).reads))
 
 
 def wrapper_of(alias: str) -> Any:
@@ -38,14 +40,20 @@ def wrapper_of(alias: str) -> Any:
             f'DATABASES["{alias}"] = {{"ENGINE": "django_raftsqlite", "OPTIONS": {{"follows": "default"}}}}, or set '
             f'"LOCATION" to another alias; DATABASES has {listed(connections.settings)}.'
         )
+    if alias == DEFAULT_DB_ALIAS or (apps.ready and is_routed_to(alias)):
+        raise ImproperlyConfigured(
+            f'CACHES: "LOCATION" of a GroupCache is {alias!r}, which has the site\'s tables, but a cache needs a '
+            'database of its own. Add DATABASES["cache"] = {"ENGINE": "django_raftsqlite", "OPTIONS": {"follows": '
+            '"default"}}, and set "LOCATION" to "cache". The cache and its sessions then start empty.'
+        )
     return found
 
 
-def _before_read(alias: str, wait: bool) -> None:
+def _before_read(alias: str, level: str) -> None:
     for _, local in tuple(_caches.opened.values()):
         if not local.store.closed:
-            local.marks.before_read(alias, wait)
+            local.marks.before_read(alias, level)
 
 
-_caches: Registry[ProcessCache] = Registry(_open, lambda local: local.store.closed, ProcessCache.disown)
+_caches: Registry[ProcessCache] = Registry(_open, lambda local: local.store.closed, disown=lambda _: None)
 before_read.append(_before_read)

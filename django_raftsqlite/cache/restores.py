@@ -28,10 +28,8 @@ def empty_caches(restored: str, locations: Mapping[str, str]) -> list[str]:
 
     Sessions and locks stay. Raises django.db's exceptions.
     """
-    emptied = set()
     for alias in sorted(set(locations.values())):
         with connections[alias].wrap_database_errors:
             mark = (SET_MARK, (restored, *gateway(restored).position()))
-            if process_cache(alias).execute([(CLEAR_ALL_PASSING, ()), mark], marked=False) is not None:
-                emptied.add(alias)
-    return [name for name, alias in locations.items() if alias in emptied]
+            process_cache(alias).write([(CLEAR_ALL_PASSING, ()), mark], marked=False)
+    return list(locations)

@@ -78,7 +78,6 @@ UPDATE = (
     f" lasting = ?5, value = ?6 WHERE space = ?1 AND key = ?2 AND {_ALIVE} RETURNING 1"
 )
 """Takes the parameters of SET, and never creates an entry."""
-STORING = frozenset({SET, ADD, UPDATE})
 PERSIST = (
     "UPDATE raftsqlite_cache SET expires = NULL WHERE space = ? AND key = ? AND expires > raftsqlite_time()"
     " RETURNING 1"
@@ -101,7 +100,6 @@ _DELETE = f"DELETE FROM raftsqlite_cache WHERE space = ? AND key IN ({{marks}}) 
 DELETE_LIKE = "DELETE FROM raftsqlite_cache WHERE space = ? AND key GLOB ? AND (expires IS NULL OR expires > ?)"
 DELETE_PASSING_LIKE = "DELETE FROM raftsqlite_cache WHERE space = ? AND key GLOB ? AND lasting = 0"
 CLEAR = "DELETE FROM raftsqlite_cache WHERE space = ?"
-CLEAR_PASSING = "DELETE FROM raftsqlite_cache WHERE space = ? AND lasting = 0"
 CLEAR_ALL_PASSING = "DELETE FROM raftsqlite_cache WHERE lasting = 0"
 BURY = "DELETE FROM raftsqlite_cache WHERE expires <= min(?, raftsqlite_time())"
 SET_MARK = "INSERT OR REPLACE INTO raftsqlite_cache_marks VALUES (?, ?, ?)"

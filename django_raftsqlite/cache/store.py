@@ -2,49 +2,34 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 import time
-from collections.abc import Callable, Sequence
-from concurrent.futures import Future
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
+from typing import Any
 
 import apsw
+from django.core.exceptions import ImproperlyConfigured
 
-from ..common import interruptions
 from ..consistency import AliasUsage
 from ..exceptions import Error, Unavailable
-from ..gateway import LOCAL, Availability, Gateway, Result, from_reader, memory_database, uptime
+from ..gateway import NEWEST, Freshness, Gateway, Result, from_reader, memory_database, uptime
 from ..gateway.batches import Answer
+from ..gateway.connections import writing_alias
 from .statements import ENTRIES, Asked
 
-logger = logging.getLogger("django_raftsqlite.cache")
-
-PAUSE_MS = 1000
-"""Milliseconds until a node that could not be read is tried again."""
-
-T = TypeVar("T")
-
-
-class Batches(Protocol):
-    """See :class:`~..gateway.batches.Sender`."""
-
-    def send(self, statements: Sequence[Asked], *, patient: bool = True) -> Future[list[Answer]]: ...
-
-    def execute(self, statements: Sequence[Asked]) -> list[Answer]: ...
+POLL_SECONDS = 0.005
+"""Seconds between two looks at the protocol of a cluster that was just founded."""
 
 
 class Store:
     """The storage of the cache's table. The defaults are those of a store without a node.
 
     ``folder`` is the node's. ``alone``: no other machine shares the table. ``wall_clock``: entries expire by
-    `time.time()`, which a test may freeze or move in both directions. Reads raise PEP 249's exceptions.
+    `time.time()`, which a test may freeze or move in both directions. The methods raise PEP 249's exceptions.
     """
 
-    batches: Batches
     folder: Path | None = None
-    timeout = 0.0
     alone = wall_clock = True
 
     @property
@@ -59,29 +44,32 @@ class Store:
         """Return the log time as of now."""
         return wall_time()
 
-    def catch_up(self) -> None:
-        """Wait until this node has all writes that this request's user has seen."""
+    def catch_up(self, *, session: bool = False) -> None:
+        """Wait until the table is as fresh as the caller's read level requires.
 
-    def read_barrier(self, timeout: float) -> None:
-        """Return when every write that has returned on any machine can be read."""
+        A ``session`` ignores a ``reads()`` block that does not name the cache's database.
+        """
 
-    def availability(self) -> Availability:
-        """Return whether the node can write."""
-        return "leader"
+    def await_current(self, timeout: float | None = None) -> None:
+        """Wait until every write that has returned on any machine can be read, whatever the read level is."""
 
-    def on_close(self, callback: Callable[[], object]) -> None:
-        """Call a function when the store is closed."""
-
-    def wrote(self) -> None:
-        """Record a write in the user's session token, so that their next request sees it on any node."""
-
-    def has_protocol(self) -> bool:
-        """Return whether the cluster uses a protocol that has the cache."""
-        return True
-
-    def awaits_protocol(self) -> bool:
-        """Return whether the cluster is about to use the protocol that it lacks."""
+    def may_lag(self) -> bool:
+        """Return whether the caller's read level can miss a write that has returned."""
         return False
+
+    def prepare_write(self) -> None:
+        """Raise unless the caller can write."""
+
+    def execute(self, statements: Sequence[Asked]) -> list[Answer]:
+        """Commit all statements or none, and return their answers, which end at the first error."""
+        raise NotImplementedError
+
+    def send(self, statements: Sequence[Asked]) -> None:
+        """Queue housekeeping that nobody waits for. It precedes this process's later writes."""
+        self.execute(statements)
+
+    def wrote(self, *, session: bool) -> None:
+        """Record a write in the request, if it changed a ``session`` or the read level relies on the user's token."""
 
     def note(self, what: str, count: int = 1) -> None:
         """Add to a counter of the metrics."""
@@ -92,17 +80,14 @@ class NodeStore(Store):
 
     wall_clock = False
 
-    def __init__(self, alias: str, node: Gateway) -> None:
+    def __init__(self, alias: str, node: Gateway, reads: Freshness) -> None:
         self.folder = node.config.folder
-        self.timeout = node.config.timeout
         self.alone = node.config.closed
         self._alias = alias
         self._node = node
-        self._usage = AliasUsage(alias, LOCAL, node.config)
-        self._trouble: tuple[Any, ...] | None = None
-        self._again = 0
-        self._has_content = False
-        self.batches = node.batches
+        self._timeout = node.config.timeout
+        self._usage = AliasUsage(alias, reads, node.config)
+        self._has_content = self._has_protocol = False
 
     @property
     def closed(self) -> bool:
@@ -110,56 +95,66 @@ class NodeStore(Store):
 
     def look(self, sql: str, values: tuple[Any, ...]) -> list[Any]:
         try:
-            return self._read(self._node.rows, sql, values)
+            if not self._has_content:
+                self._node.require_content()
+                self._has_content = True
+            return self._node.rows(sql, values)
         except Error as error:
             if not ENTRIES.is_missing(error):
                 raise
             return []
 
     def time(self) -> int:
-        return self._read(self._node.log_time)
+        return self._node.log_time()
 
-    def _read(self, read: Callable[..., T], *arguments: object) -> T:
-        """Read the node's file. After a failure, reads fail at once for a while, instead of each waiting."""
-        if self._trouble is not None and uptime() < self._again:
-            raise Unavailable(*self._trouble)
-        try:
-            if not self._has_content:  # which spares each hit two calls
-                self._node.require_content()
-                self._has_content = True
-            result = read(*arguments)
-        except Unavailable as error:
-            if self._trouble is None:
-                logger.warning("the cache in database %r cannot be read: %s", self._alias, error)
-            self._trouble = str(error), error.reason
-            self._again = uptime() + PAUSE_MS
-            raise
-        self._trouble = None
-        return result
+    def catch_up(self, *, session: bool = False) -> None:
+        level = self._usage.level(by_name=session)
+        if level == "current":
+            self._node.await_current(timeout=self._timeout)
+        elif level != "local":
+            self._node.catch_up(self._usage.freshness(by_name=session), self._timeout)
 
-    def catch_up(self) -> None:
-        freshness = self._usage.freshness()
-        has_seen_more = freshness.seen is not None and freshness.seen.reached is None
-        if freshness.level != "local" and (freshness.level != "session" or has_seen_more):
-            self._node.catch_up(freshness, self._node.config.timeout)
+    def await_current(self, timeout: float | None = None) -> None:
+        if self._usage.level() == "leader":  # such a site does not rely on clocks
+            self._node.read_barrier(timeout=timeout or self._timeout)
+        else:
+            self._node.await_current(timeout=timeout or self._timeout)
 
-    def read_barrier(self, timeout: float) -> None:
-        self._node.read_barrier(timeout=timeout)
+    def may_lag(self) -> bool:
+        return not self.alone and self._usage.level() not in NEWEST
 
-    def availability(self) -> Availability:
-        return self._node.availability()
+    def prepare_write(self) -> None:
+        if (alias := writing_alias(self._node.config.folder)) is not None:
+            raise ImproperlyConfigured(
+                f"CACHES: this write to the cache would wait for your own transaction on database {alias!r}. Keep "
+                f"nothing but the cache in database {self._alias!r}."
+            )
+        if not self._has_protocol:
+            self._await_protocol()
+            self._has_protocol = True
 
-    def on_close(self, callback: Callable[[], object]) -> None:
-        self._node.on_close(callback)
+    def _await_protocol(self) -> None:
+        """Wait until the cluster uses a protocol that has the cache, as a new one does after a moment."""
+        deadline = uptime() + self._timeout * 1000
+        while not self._node.has_log_time():
+            self._node.read_barrier(timeout=self._timeout)
+            if uptime() >= deadline:
+                raise Unavailable(
+                    f"the write was not sent: a member of database {self._alias!r} runs a release without the cache, "
+                    "or has not started yet. Start or upgrade all members.",
+                    "too slow",
+                )
+            time.sleep(POLL_SECONDS)
 
-    def wrote(self) -> None:
-        self._usage.wrote()
+    def execute(self, statements: Sequence[Asked]) -> list[Answer]:
+        return self._node.batches.execute(statements)
 
-    def has_protocol(self) -> bool:
-        return self._node.has_log_time()
+    def send(self, statements: Sequence[Asked]) -> None:
+        self._node.batches.send(statements, patient=False)
 
-    def awaits_protocol(self) -> bool:
-        return self._node.expects_log_time()
+    def wrote(self, *, session: bool) -> None:
+        if session or self._usage.level() in {"session", "bounded"}:
+            self._usage.wrote()
 
     def note(self, what: str, count: int = 1) -> None:
         self._node.note(what, count)
@@ -175,18 +170,14 @@ class TestDatabaseStore(NodeStore):
 
     wall_clock = True
 
-    def __init__(self, alias: str, node: Gateway) -> None:
-        super().__init__(alias, node)
-        self.batches = self
-
     def time(self) -> int:
         return wall_time()
 
-    def send(self, statements: Sequence[Asked], *, patient: bool = True) -> Future[list[Answer]]:
-        return self._node.batches.send(_at_wall_time(statements), patient=patient)
-
     def execute(self, statements: Sequence[Asked]) -> list[Answer]:
-        return self._node.batches.execute(_at_wall_time(statements))
+        return super().execute(_at_wall_time(statements))
+
+    def send(self, statements: Sequence[Asked]) -> None:
+        super().send(_at_wall_time(statements))
 
 
 def _at_wall_time(statements: Sequence[Asked]) -> list[Asked]:
@@ -198,7 +189,6 @@ class MemoryStore(Store):
     """An in-memory :class:`Store` for tests, which never touches the site's cache. Any thread may use it."""
 
     def __init__(self) -> None:
-        self.batches = self
         self._lock = threading.Lock()
         self._connection = memory_database(wall_time)
 
@@ -208,11 +198,6 @@ class MemoryStore(Store):
                 return self._connection.execute(sql, values).fetchall()
         except apsw.SQLError:  # there is no table yet
             return []
-
-    def send(self, statements: Sequence[Asked], *, patient: bool = True) -> Future[list[Any]]:  # noqa: ARG002
-        answers: Future[list[Any]] = interruptions.Future()
-        answers.set_result(self.execute(statements))
-        return answers
 
     def execute(self, statements: Sequence[Asked]) -> list[Any]:
         answers: list[Any] = []

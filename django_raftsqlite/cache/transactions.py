@@ -1,22 +1,25 @@
-"""Cache work that is postponed until the caller's transaction has committed."""
+"""Deletions that are repeated when the caller's transaction has committed."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+import logging
+from collections.abc import Callable, Iterable
 from typing import Any
 from weakref import WeakValueDictionary
 
-from django.db import connections
+from django.db import Error, OperationalError, connections
 
+from .. import exceptions
 from ..gateway import Gateway
-from ..gateway.connections import has_node, runs_first, will_commit
-from .process import ProcessCache, Sent
+from ..gateway.connections import has_node, runs_first, runs_last, will_commit
+
+logger = logging.getLogger("django_raftsqlite.cache")
 
 Delete = Callable[[list[str]], object]
 """A bound method of a cache that deletes entries by their names, or by patterns."""
 
 
-def open_transactions() -> list[Any]:
+def _open_transactions() -> list[Any]:
     """Return this thread's connections of this backend that are within a transaction."""
     return [
         each
@@ -35,14 +38,11 @@ class AfterCommit:
         self._node = Gateway.behind(connection)
         self._position = self._node.position()
         self._connection = connection
-        self._sent: list[tuple[ProcessCache, Sent]] = []
         self._deleted: dict[Delete, set[str]] = {}
         self._claimed: set[str] = set()
-        connection.on_commit(self._run, robust=True)
-
-    def wait_for(self, local: ProcessCache, sent: Sent) -> None:
-        """Postpone the wait for a write until after COMMIT, because the transaction blocks all other writers."""
-        self._sent.append((local, sent))
+        self._failure: Error | None = None
+        connection.on_commit(self._run)
+        connection.on_commit(self._raise_failure)
 
     def repeat(self, delete: Delete, names: Iterable[str]) -> None:
         """Delete entries again after COMMIT, because until then other requests can fill them from the old rows."""
@@ -63,21 +63,38 @@ class AfterCommit:
     @runs_first
     def _run(self) -> None:
         _pending.pop(id(self._connection), None)
-        for local, sent in self._sent:
-            local.wait(sent)
-        if any(self._deleted.values()) and self._node.position() != self._position:
-            for delete, names in self._deleted.items():
-                if names:
+        for delete, names in self._deleted.items():
+            try:
+                if names and self._may_have_changed():
                     delete(sorted(names))
+            except Error as error:
+                self._failure = OperationalError(
+                    f"the transaction on database {self._connection.alias!r} was committed, but its deletions from "
+                    f"the cache could not be repeated, so the cache may hold values from the old rows: {error}"
+                )
+                self._failure.__cause__ = error
+                logger.error("%s", self._failure)  # since a hook of the project may raise first
+
+    def _may_have_changed(self) -> bool:
+        try:
+            return self._node.position() != self._position
+        except exceptions.Error:
+            return True
+
+    @runs_last
+    def _raise_failure(self) -> None:
+        """Raise only after the project's hooks, since an error discards the hooks that have not run."""
+        if self._failure is not None:
+            raise self._failure
 
 
 _pending: WeakValueDictionary[int, AfterCommit] = WeakValueDictionary()
 
 
-def after_commit(transactions: Sequence[Any], *, create: bool = True) -> list[AfterCommit]:
-    """Return the unfinished work of each of these connections whose transaction will run its hooks."""
+def after_commit(*, create: bool = True) -> list[AfterCommit]:
+    """Return the unfinished work of each of the caller's connections whose transaction will run its hooks."""
     found = []
-    for connection in filter(will_commit, transactions):
+    for connection in filter(will_commit, _open_transactions()):
         work = _pending.get(id(connection))
         if work is None and create:
             work = _pending[id(connection)] = AfterCommit(connection)

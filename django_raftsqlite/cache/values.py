@@ -8,6 +8,7 @@ from hashlib import blake2b, sha256
 from hmac import compare_digest
 from typing import Any, Final
 
+from django.db import OperationalError
 from django.utils.encoding import force_bytes
 
 from ..common.interruptions import raise_if_interruption
@@ -50,6 +51,8 @@ class Values:
             for key in self._keys:
                 if compare_digest(signature, self._sign(key, name, pickled)):
                     return pickle.loads(pickled)  # noqa: S301 - signed by this site
+        except OperationalError:  # the value's class has made a query, so an outage must not look like a miss
+            raise
         except Exception as error:  # another release of the site may have pickled a class that is gone
             raise_if_interruption(error)
         return MISSING

@@ -48,6 +48,11 @@ def holds_models(alias: str) -> bool:
     holds_messages = any((layer.get("CONFIG") or {}).get("database") == alias for layer in layers)
     if alias == DEFAULT_DB_ALIAS or not (holds_cache(alias) or holds_files(alias) or holds_messages):
         return True
+    return is_routed_to(alias)
+
+
+def is_routed_to(alias: str) -> bool:
+    """Return whether the routers send the writes of a model to this database."""
     return any(router.db_for_write(model) == alias for model in apps.get_models())
 
 

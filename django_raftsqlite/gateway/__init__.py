@@ -15,8 +15,8 @@ Services use only the core's types and constants exported here. This internal pa
 
 from ..dbapi.connection import Connection
 from ..dbapi.errors import from_reader
-from ..dbapi.freshness import LOCAL, Freshness, SeenState, begin_request, end_request, expire_barriers
-from ..node.api import Availability, Ended, NodeConfig
+from ..dbapi.freshness import LOCAL, Freshness, SeenState
+from ..node.api import Ended, NodeConfig
 from ..node.registry import close_nodes
 from ..node.status_types import NodeStatus
 from ..node.telemetry.clocks import uptime
@@ -27,7 +27,7 @@ from ..sqlite.replay.locks import MAX_LEASE_MS, MAX_NAME_LENGTH
 from ..sqlite.sql.classify import may_count
 from ..sqlite.tables import PREFIX
 from ..sqlite.text import traits
-from .access import Gateway, Position, Registry, gateway
+from .access import NEWEST, Gateway, Position, Registry, gateway
 from .files import DatabaseFile
 from .tables import ENTRY_TIME, OwnTable, memory_database
 
@@ -36,8 +36,8 @@ __all__ = [
     "LOCAL",
     "MAX_LEASE_MS",
     "MAX_NAME_LENGTH",
+    "NEWEST",
     "PREFIX",
-    "Availability",
     "Connection",
     "Counts",
     "DatabaseFile",
@@ -55,10 +55,7 @@ __all__ = [
     "SQLiteConnection",
     "SQLiteValue",
     "SeenState",
-    "begin_request",
     "close_nodes",
-    "end_request",
-    "expire_barriers",
     "from_reader",
     "gateway",
     "installed_release",

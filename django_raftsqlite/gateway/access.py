@@ -23,9 +23,9 @@ from ..dbapi.freshness import Freshness, ensure
 from ..dbapi.reading import Readers
 from ..exceptions import Error, Unavailable
 from ..node import fences
-from ..node.api import Availability, NodeConfig
+from ..node.api import NodeConfig
 from ..node.process import ProcessNode
-from ..node.registry import attach_node, find_node, open_node
+from ..node.registry import find_node, open_node
 from ..node.status_types import NodeStatus
 from ..sqlite import forking
 from ..sqlite.determinism.connections import SQLiteConnection
@@ -37,6 +37,9 @@ from .files import DatabaseFile
 from .relay import Relay
 
 T = TypeVar("T")
+
+NEWEST = frozenset({"current", "leader"})
+"""The read levels that see every write that has returned."""
 
 
 class Position(NamedTuple):
@@ -180,6 +183,10 @@ class Gateway:
         with closing(Readers(self._node.readers)) as readers:
             ensure(freshness, self._node, readers, timeout)
 
+    def await_current(self, *, timeout: float) -> None:
+        """As :meth:`read_barrier`, but without a message while the node has a read lease."""
+        self._node.await_current(timeout=timeout)
+
     def read_barrier(self, *, timeout: float) -> None:
         """Wait until this node has applied every entry committed before the call. Raise Unavailable or HostLost."""
         self._node.read_barrier(timeout=timeout)
@@ -214,10 +221,6 @@ class Gateway:
         with borrowed(self._node.readers) as reader:
             return read_protocol(reader) >= GROUPS_SINCE
 
-    def expects_log_time(self) -> bool:
-        """Return whether :meth:`has_log_time` will soon be true, because no other member can delay the upgrade."""
-        return self.config.closed and self.config.protocols[1] >= GROUPS_SINCE
-
     def connect(self, timeout: float) -> Connection:
         """Open a PEP 249 connection, for example for :func:`.batches.run_together`. The caller must close it."""
         return Connection(self._node, timeout=timeout, patient=False)
@@ -239,17 +242,6 @@ class Gateway:
     def status(self) -> NodeStatus:
         """Return what `manage.py raft status` shows."""
         return self._node.status()
-
-    def availability(self) -> Availability:
-        """Return "leader" (the node can write), "election" or "down". This never raises, or waits for a host."""
-        try:
-            host = attach_node(self.config)
-            if host is None:
-                return "down"
-            with closing(host):
-                return host.availability()
-        except Error:
-            return "down"
 
     def note(self, what: str, count: int = 1) -> None:
         """Add ``count`` to the metrics counter named ``what``. This never blocks or raises."""

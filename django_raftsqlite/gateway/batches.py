@@ -522,6 +522,10 @@ class DropLog:
 
     def add(self, node: _Counting, why: object) -> None:
         node.note("dropped")
+        self.tell(why)
+
+    def tell(self, why: object) -> None:
+        """Log a failure that does not count for the metric."""
         self._count += 1
         now = monotonic()
         if now - self._told >= TOLD_EVERY:

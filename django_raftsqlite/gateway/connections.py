@@ -2,22 +2,25 @@
 
 from __future__ import annotations
 
-import os
 import sys
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, TypeVar
 
 from django.db import connections
 
-from .. import dbapi
+from .. import dbapi, exceptions
+from ..errors import ErrorWrapper
 from ..sqlite import forking
-from ..sqlite.entry import Result
 from .locks import Held
 
 Hook = TypeVar("Hook", bound=Callable[..., None])
+
+django_errors = ErrorWrapper(SimpleNamespace(Database=exceptions))
+"""A context manager that translates the driver's exceptions to those of django.db, without a connection."""
 
 
 def has_node(connection: Any) -> bool:
@@ -58,13 +61,24 @@ def will_commit(connection: Any) -> bool:
 
 def runs_first(hook: Hook) -> Hook:
     """Make an ``on_commit`` hook run before the project's, since an error in one of those discards the rest."""
-    hook.__dict__["raftsqlite_first"] = True
+    hook.__dict__["raftsqlite_place"] = -1
+    return hook
+
+
+def runs_last(hook: Hook) -> Hook:
+    """Make an ``on_commit`` hook run after the project's, so that it may raise an error."""
+    hook.__dict__["raftsqlite_place"] = 1
     return hook
 
 
 def order_hooks(connection: Any) -> None:
-    """Move the hooks of :func:`runs_first` to the front, in their order."""
-    connection.run_on_commit.sort(key=lambda entry: getattr(entry[1], "raftsqlite_first", None) is not True)
+    """Move the hooks of :func:`runs_first` to the front and those of :func:`runs_last` to the end, in their order."""
+    connection.run_on_commit.sort(key=lambda entry: _place(entry[1]))
+
+
+def _place(hook: object) -> int:
+    place = getattr(hook, "raftsqlite_place", 0)
+    return place if isinstance(place, int) else 0  # a mock has every attribute
 
 
 def in_test_transaction(connection: Any) -> bool:
@@ -97,6 +111,15 @@ def snapshot(connection: Any) -> tuple[tuple[bytes, int], Callable[[], bool]] | 
     return transaction.base[:2], lambda: transaction.reads != before
 
 
+def snapshot_lineage(connection: Any) -> bytes | None:
+    """Return the lineage that a transaction reads, if it has read but not written."""
+    transaction = None if connection.connection is None else connection.connection.transaction
+    if transaction is None or transaction.base is None or transaction.is_writing:
+        return None
+    lineage: bytes = transaction.base.lineage
+    return lineage
+
+
 def is_writing(connection: Any) -> bool:
     """Return whether the open transaction has begun to write or to lock rows."""
     transaction = None if connection.connection is None else connection.connection.transaction
@@ -109,62 +132,13 @@ def lease_claim(connection: Any) -> bytes | None:
     return claim
 
 
-def writing_transaction(folder: Path | None) -> OpenTransaction | None:
-    """Return the caller's transaction (on any alias) that is writing to the node in ``folder``, or None."""
+def writing_alias(folder: Path) -> str | None:
+    """Return the alias on which the caller's transaction is writing to the node in ``folder``, or None."""
     for each in connections.all(initialized_only=True):
         driver = each.connection
         if has_node(each) and is_writing(each) and not driver.lost and driver.node.config.folder == folder:
-            return OpenTransaction(each)
+            return each.alias
     return None
-
-
-class OpenTransaction:
-    """A handle on a Django connection's open transaction. The handle holds only weak references to both.
-
-    ``id`` identifies the transaction, and may be reused once the :meth:`when_gone` callback has been called.
-    """
-
-    def __init__(self, connection: Any) -> None:
-        transaction = connection.connection.transaction
-        self.id = id(transaction)
-        self._connection: Any = weakref.proxy(connection)
-        self._transaction = weakref.ref(transaction)
-
-    def run(self, sql: str, values: tuple[Any, ...]) -> Result:
-        """Run a statement, even if Django has marked the block for rollback. Raise django.db's exceptions."""
-        driver = self._connection.connection
-        try:
-            with self._connection.wrap_database_errors, driver.lock:
-                answer = driver.run(sql, values)
-        finally:
-            if not driver.in_transaction and self._connection.in_atomic_block:  # SQLite has rolled back.
-                self._connection.needs_rollback = True
-        return Result(None, answer.rows, answer.rowcount)
-
-    def when_gone(self, callback: Callable[[], object]) -> None:
-        """Call ``callback``, in any thread, when the ended transaction is garbage collected."""
-        weakref.finalize(self._transaction(), callback).atexit = False
-
-    def on_rollback(self, callback: Callable[[], object]) -> None:
-        """Call ``callback`` if the current ``atomic()`` block is rolled back. The callback must not wait for a write.
-
-        Django has no rollback hook, but a rollback discards the block's ``on_commit`` hooks. So this registers such a
-        hook, and detects when the hook is garbage collected without having run.
-        """
-        transaction: Any = self._transaction()
-        process = os.getpid()
-
-        def hook() -> None:
-            watch.detach()
-
-        def discarded() -> None:
-            if not transaction.committed and os.getpid() == process:  # Django also discards hooks if one raises.
-                callback()
-
-        if will_commit(self._connection):
-            watch = weakref.finalize(hook, discarded)
-            watch.atexit = False
-            self._connection.on_commit(hook)
 
 
 _kept: weakref.WeakKeyDictionary[Any, dict[str, Held]] = weakref.WeakKeyDictionary()

@@ -35,9 +35,9 @@ class GroupStorage(Storage):
 
     The methods raise ``django.db.OperationalError`` if the cluster does not answer.
 
-    A name is case-sensitive, and has up to 1,024 bytes of UTF-8. Storages with the same database share their files. A
-    machine that lacks a file catches up, and looks again. Within ``reads()``, it also sees the newest deletions and
-    replacements. ``listdir()`` needs a leader.
+    A name is case-sensitive, and has up to 1,024 bytes of UTF-8. Storages with the same database share their files.
+    Reads have the read level of that database. At a weaker level than ``"current"``, a machine
+    that lacks a file still catches up, and looks again.
 
     ``open()`` takes Python's modes. Text is UTF-8, unless you reopen the file with ``file.open("r", encoding=...)``.
     Changes are saved by ``close()``, not by ``flush()``. If somebody else has changed, created or deleted the file
@@ -139,7 +139,7 @@ class GroupStorage(Storage):
 
     def listdir(self, path: str) -> tuple[list[str], list[str]]:
         directory, store = clean_name(path), self.store
-        store.database.catch_up()
+        store.database.honor_read_level()
         return store.children(directory)
 
     def size(self, name: str) -> int:
@@ -158,7 +158,7 @@ class GroupStorage(Storage):
         """Return the stored file with this name, at the caller's read level."""
         store = self.store
         store.database.honor_read_level()
-        return store.find(clean_name(name))
+        return store.find(clean_name(name), ask_leader=store.database.may_lag())
 
     def _entry(self, name: str) -> Entry:
         entry = self.find(name)

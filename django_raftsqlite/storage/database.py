@@ -6,27 +6,23 @@ import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 import apsw
 from django.core.exceptions import ImproperlyConfigured
 from django.db import OperationalError, connections
 
-from .. import exceptions
 from ..common.clock import monotonic
+from ..configuration import configure
 from ..consistency import AliasUsage
-from ..errors import ErrorWrapper
-from ..gateway import LOCAL, Registry, from_reader, gateway, memory_database
+from ..gateway import NEWEST, Registry, from_reader, gateway, memory_database
 from ..gateway.batches import Asked, require_results
-from ..gateway.connections import has_node
+from ..gateway.connections import django_errors, has_node
 
 COPIES = 4
 """A node writes each byte this often: to its log, to a temporary file, to the WAL and to the database."""
 REPORT_SECONDS = 0.5
 """How long the members' reports of their free space are reused."""
-
-_django_errors = ErrorWrapper(SimpleNamespace(Database=exceptions))
 
 
 class NoRoom(OperationalError):
@@ -55,9 +51,9 @@ class NodeDatabase:
 
     def __init__(self, alias: str) -> None:
         self._alias = alias
-        with _django_errors:
+        with django_errors:
             self._node = gateway(alias)
-        self._usage = AliasUsage(alias, LOCAL, self._node.config)
+        self._usage = AliasUsage(alias, configure(alias, connections.settings[alias]).reads, self._node.config)
         self._reports: tuple[float, dict[str, _Disk]] = (0.0, {})
         self._admitted = 0
 
@@ -66,19 +62,19 @@ class NodeDatabase:
         return self._node.closed
 
     def rows(self, sql: str, values: tuple[Any, ...]) -> list[Any]:
-        with _django_errors:
+        with django_errors:
             return self._node.rows(sql, values)
 
     @contextmanager
     def reading(self) -> Iterator[apsw.Connection]:
         """Lend a connection whose reads all see one state."""
-        with _django_errors, self._node.reading() as reader:
+        with django_errors, self._node.reading() as reader:
             yield reader
 
     def write(self, statements: Sequence[Asked]) -> int:
         """Commit all statements or none, and return how many rows the last one changed."""
         self._usage.wrote()
-        with _django_errors:
+        with django_errors:
             return require_results(self._node.batches.execute(statements))[-1].rowcount
 
     def temporary_folder(self) -> Path:
@@ -87,13 +83,20 @@ class NodeDatabase:
 
     def catch_up(self) -> None:
         """Wait until this node has everything that is committed."""
-        with _django_errors:
+        with django_errors:
             self._node.read_barrier(timeout=self._node.config.timeout)
 
     def honor_read_level(self) -> None:
-        """Wait until this node is as fresh as ``reads()`` or the user's session requires."""
-        with _django_errors:
-            self._node.catch_up(self._usage.freshness(), self._node.config.timeout)
+        """Wait until this node is as fresh as the caller's read level requires."""
+        with django_errors:
+            if self._usage.level() == "current":
+                self._node.await_current(timeout=self._node.config.timeout)
+            else:
+                self._node.catch_up(self._usage.freshness(), self._node.config.timeout)
+
+    def may_lag(self) -> bool:
+        """Return whether the caller's read level can miss a file that was saved."""
+        return self._usage.level() not in NEWEST
 
     def require_room(self, name: str, size: int, reserve: int, *, chunk: int) -> None:
         """Raise NoRoom unless every reachable member keeps ``reserve`` bytes free after it has taken ``size`` bytes.
@@ -120,7 +123,7 @@ class NodeDatabase:
         """Return the reachable members' disks, as they will be once each database is as large as the largest."""
         until, disks = self._reports
         if monotonic() >= until:
-            with _django_errors:
+            with django_errors:
                 members = self._node.status()["members"]
             spaces = {member["address"]: member["space"] for member in members if member["reachable"]}
             largest = max((space.get("database", 0) for space in spaces.values()), default=0)
@@ -149,7 +152,7 @@ class MemoryDatabase:
 
     @contextmanager
     def reading(self) -> Iterator[apsw.Connection]:
-        with self._lock, _django_errors:
+        with self._lock, django_errors:
             try:
                 yield self._connection
             except apsw.Error as error:
@@ -169,6 +172,9 @@ class MemoryDatabase:
         """Do nothing, since there is no other copy."""
 
     honor_read_level = catch_up
+
+    def may_lag(self) -> bool:
+        return False
 
     def require_room(self, name: str, size: int, reserve: int, *, chunk: int) -> None:
         """Do nothing, since there is no disk."""

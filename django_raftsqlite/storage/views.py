@@ -6,7 +6,7 @@ import logging
 import mimetypes
 import posixpath
 import re
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from typing import Any
 
 from asgiref.sync import sync_to_async
@@ -18,8 +18,9 @@ from django.utils.cache import get_conditional_response
 from django.utils.http import content_disposition_header, http_date
 from django.views.decorators.http import require_safe
 
-from .backend import group_storage
-from .store import CHUNK, Entry, Store, clean_name
+from ..consistency import UserSession
+from .backend import GroupStorage, group_storage
+from .store import CHUNK, Entry, Store
 
 logger = logging.getLogger("django_raftsqlite.storage")
 
@@ -84,9 +85,9 @@ def serve(
     directories = [directory.strip("/") for directory in ([public] if isinstance(public, str) else public)]
     if not any(name.startswith(f"{directory}/") or not directory for directory in directories):
         raise Http404("This file is not in a public directory.")
-    store = group_storage(storage).store
-    # The user's session plays no part, because its cookie must not get into a shared cache.
-    return _respond(request, name, store, store.find, {"Cache-Control": f"public, max-age={max_age}"})
+    found = group_storage(storage)
+    with UserSession():  # The user's own plays no part, because its cookie must not get into a shared cache.
+        return _respond(request, name, found, {"Cache-Control": f"public, max-age={max_age}"})
 
 
 def respond(
@@ -107,24 +108,23 @@ def respond(
     # Django escapes line breaks, except for one at the end.
     disposition = content_disposition_header(as_attachment, (filename or posixpath.basename(name)).rstrip("\n"))
     headers = {"Cache-Control": "private, no-cache", "Content-Disposition": disposition or "inline"}
-    return _respond(request, name, found.store, found.find, headers, filename=filename)
+    return _respond(request, name, found, headers, filename=filename)
 
 
 def _respond(
     request: HttpRequest,
     name: str,
-    store: Store,
-    find: Callable[[str], Entry | None],
+    storage: GroupStorage,
     headers: dict[str, str],
     *,
     filename: str = "",
 ) -> HttpResponseBase:
     try:
-        entry = find(clean_name(name))
+        entry = storage.find(name)
         if entry is None:
             raise Http404("There is no such file.")
         kind = media_type(entry.name) or media_type(filename) or "application/octet-stream"
-        return _send(request, store, entry, kind, headers)
+        return _send(request, storage.store, entry, kind, headers)
     except (SuspiciousFileOperation, FileNotFoundError):
         raise Http404("There is no such file.") from None
     except OperationalError as error:

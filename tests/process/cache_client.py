@@ -120,21 +120,19 @@ def main() -> None:
         "ROOT_URLCONF": "__main__",
         "CACHES": {"default": CACHE},
         "SESSION_ENGINE": "django.contrib.sessions.backends.cache",
-        "MIDDLEWARE": [
-            "django_raftsqlite.middleware.SessionConsistencyMiddleware",
-            "django.contrib.sessions.middleware.SessionMiddleware",
-        ],
+        "MIDDLEWARE": ["django.contrib.sessions.middleware.SessionMiddleware"],
     }
     settings.configure(**{**defaults, **json.loads(sys.argv[1])})
     django.setup()
     from django.core.cache import cache, caches
 
-    from django_raftsqlite import node_status
+    from django_raftsqlite import node_status, reads
 
     urlpatterns.append(path("<verb>", view))
     for alias in sys.argv[2:]:
         connections[alias].ensure_connection()
     names = {**globals(), "cache": cache, "caches": caches, "node_status": node_status, "atomic": transaction.atomic}
+    names["reads"] = reads
     for line in sys.stdin:
         print(repr(attempt(line, names)), flush=True)
 

@@ -24,8 +24,8 @@ BOTH = ("default", "cache")
 class CachingMachines:
     """Three machines. The site's node of the last one has a process of its own, so that a test can pause it."""
 
-    def __init__(self, folder: Path, stack: ExitStack) -> None:
-        self._folder, self._stack = folder, stack
+    def __init__(self, folder: Path, stack: ExitStack, timeout: float = 10) -> None:
+        self._folder, self._stack, self._timeout = folder, stack, timeout
         addresses = [f"127.0.0.1:{port}" for port in free_ports(6)]
         self._peers = {"default": addresses[:3], "cache": addresses[3:]}
         self.machines = [self.start(0, BOTH), self.start(1, BOTH), self.start(2, ("cache",))]
@@ -46,7 +46,7 @@ class CachingMachines:
                     "node": peers[number],
                     "peers": peers,
                     "secret": "s" * 20,
-                    "timeout": scaled(10),
+                    "timeout": scaled(self._timeout),
                     "host": alias in hosts,
                 },
             }
@@ -69,10 +69,10 @@ def sees(machine: Client, code: str, expected: Any) -> Callable[[], bool]:
 
 
 @pytest.mark.parametrize("visitor", range(3))
-def test_a_throttle_of_ten_lets_at_most_eleven_through(site: CachingMachines, visitor: int) -> None:
+def test_a_throttle_of_ten_lets_ten_through(site: CachingMachines, visitor: int) -> None:
     statuses = [site.machines[number % 3](f"throttled('192.0.2.{visitor}')") for number in range(45)]
     assert set(statuses) == {200, 429}
-    assert 10 <= statuses.count(200) <= 11
+    assert statuses.count(200) == 10
 
 
 def test_no_miss_after_an_invalidation_stores_the_old_row(site: CachingMachines) -> None:
@@ -82,12 +82,12 @@ def test_no_miss_after_an_invalidation_stores_the_old_row(site: CachingMachines)
         if cents % 5 == 0:
             third.send(burst)
         writer(f"sql('UPDATE price SET cents = {cents}'), cache.delete('price')")
-        wait_until("the new price is shown", sees(reader, "price()", cents), 5, every=0)
+        assert reader("price()") == cents
         if cents % 5 == 0:
             third.receive()
 
 
-def test_a_machine_whose_site_lags_stores_nothing(site: CachingMachines) -> None:
+def test_a_machine_whose_site_lags_refuses_to_cache_a_local_read(site: CachingMachines) -> None:
     first, _, last = site.machines
     first("sql('UPDATE price SET cents = -1'), cache.delete('price'), price()")
     both = "cache.get('price'), sql('SELECT * FROM price')"  # the two clusters replicate independently
@@ -97,7 +97,8 @@ def test_a_machine_whose_site_lags_stores_nothing(site: CachingMachines) -> None
         update = "sql('UPDATE price SET cents = -2'), cache.delete('price')"
         wait_until("the others write", sees(first, update, ([], True)))
         wait_until("the last machine has a miss", sees(last, "cache.get('price')", None))
-        assert last("price(), cache.set('price', -1), cache.get('price')") == (-1, None, None)
+        assert last("reads('local', using='default')(price)()") == "raised Unavailable"
+        assert last("cache.get('price'), cache.set('other', 1), cache.get('other')") == (None, None, 1)
     finally:
         site.sidecar.process.send_signal(signal.SIGCONT)
     wait_until("it stores again", sees(last, "price(), cache.get('price')", (-2, -2)))
@@ -107,29 +108,17 @@ def test_a_page_with_local_reads_fills_the_cache(site: CachingMachines) -> None:
     first, second, _ = site.machines
     first("sql('UPDATE price SET cents = -8'), cache.delete('price')")
     wait_until("the second machine has a miss", sees(second, "cache.get('price')", None))
-    assert second("__import__('django_raftsqlite').reads('local')(price)(), cache.get('price')") == (-8, -8)
+    assert second("reads('local')(price)(), cache.get('price')") == (-8, -8)
 
 
-def test_a_transaction_with_an_older_snapshot_stores_nothing(site: CachingMachines) -> None:
-    first, second, _ = site.machines
-    second("sql('UPDATE price SET cents = -3'), cache.delete('price')")
-    assert second("(block := atomic()).__enter__(), sql('SELECT * FROM price')") == (None, [(-3,)])
-    try:
-        first("sql('UPDATE price SET cents = -4'), cache.delete('price')")
-        assert second("price(), cache.get('price')") == (-3, None)
-        assert second("cache.get('count'), cache.set('count', 1), cache.get('count')") == (None, None, 1)
-    finally:
-        second("block.__exit__(None, None, None)")
-    assert second("price()") == -4
-
-
-def test_a_transaction_with_an_older_snapshot_adds_a_key_that_nobody_has(site: CachingMachines) -> None:
+def test_a_transaction_with_an_older_snapshot_stores_its_values(site: CachingMachines) -> None:
     first, second, _ = site.machines
     second("(block := atomic()).__enter__(), sql('SELECT * FROM price')")
     try:
         first("sql('UPDATE price SET cents = cents - 1'), cache.delete('price')")
-        second("cache.get_many(['sent', 'paid']), sql('SELECT * FROM price')")
+        second("cache.get_many(['sent', 'paid', 'revoked']), sql('SELECT * FROM price')")
         assert second("cache.add('sent', 1), cache.set('paid', 1, nx=True)") == (True, True)
+        assert second("cache.set('revoked', 1), cache.get('revoked')") == (None, 1)
     finally:
         second("block.__exit__(None, None, None)")
 
@@ -166,7 +155,7 @@ def test_a_logout_beside_requests_with_the_old_cookie_brings_no_session_back(sit
         assert one.receive()[0] == "nobody"
         other.receive(), third.receive()
         for machine in (other, third):
-            assert machine(f"cache.set('newest', 1), visit('who', {cookies!r})[0]") == (None, "nobody"), number
+            assert machine(f"visit('who', {cookies!r})[0]") == "nobody", number
 
 
 def test_a_node_that_has_lost_its_clock_learns_the_time_from_the_others(
@@ -190,25 +179,18 @@ def test_a_node_that_has_lost_its_clock_learns_the_time_from_the_others(
     assert second("cache.get('short')") is None
 
 
-def test_without_a_leader_a_page_goes_on_and_the_host_makes_up_for_a_worker_that_died(tmp_path: Path) -> None:
+def test_a_machine_that_is_cut_off_raises_and_sends_nothing_later(tmp_path: Path) -> None:
     with ExitStack() as stack:
-        site = CachingMachines(tmp_path, stack)
-        first, worker = site.machines[0], site.start(2, ())
-        assert worker("cache.set_many({f'key{number}': 'old' for number in range(21)})") == []
+        site = CachingMachines(tmp_path, stack, timeout=3)
+        worker = site.start(2, ())
+        assert worker("cache.set_many({'set': 'old', 'deleted': 'old'})") == []
+        _, cookies = worker("visit('login')")
         for machine in site.machines[:2]:
             machine.close()
-        page = "[cache.set(f'key{n}', 'late') if n % 2 else cache.delete(f'key{n}') for n in range(20)]"
-        assert worker(page) == [False, None] * 10
-        worker.close()
-        first = site.start(0, BOTH)
-        wait_until("the keys are deleted", sees(first, "cache.keys('key*')", ["key20"]))
-
-
-def test_a_page_goes_on_while_the_other_machines_are_silent_but_still_connected(tmp_path: Path) -> None:
-    with ExitStack() as stack:
-        site = CachingMachines(tmp_path, stack)
-        first, *others = site.machines
-        for machine in others:
-            pause(machine.process.pid)
-            stack.callback(machine.process.send_signal, signal.SIGCONT)
-        assert first("[cache.set(f'key{n}', 'late') for n in range(20)], cache.get('key0')") == ([None] * 20, None)
+        wait_until("its read lease has ended", sees(worker, "cache.get('set')", "raised Unavailable"))
+        for call in ("cache.set('set', 'late')", "cache.delete('deleted')", f"visit('who', {cookies!r})"):
+            assert worker(call) == "raised Unavailable"
+        assert worker("reads('local')(cache.get)('set')") == "old"
+        site.start(0, BOTH)
+        wait_until("it writes again", sees(worker, "cache.set('later', 1)", None))
+        assert worker("cache.get_many(['set', 'deleted'])") == {"set": "old", "deleted": "old"}

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import pickle
-import random
 import threading
 import time
 import warnings
@@ -16,7 +14,6 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
-from unittest import mock
 
 import freezegun
 import pytest
@@ -24,12 +21,14 @@ import time_machine
 from django.core.cache import CacheKeyWarning
 from django.core.cache.backends.locmem import LocMemCache
 from django.core.exceptions import ImproperlyConfigured
-from django.db import NotSupportedError, OperationalError, connections, transaction
+from django.db import DataError, OperationalError, connections, transaction
 from django.test import SimpleTestCase, override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
 
-from django_raftsqlite.cache import GroupCache, backend, outage, process, registry
-from django_raftsqlite.cache.options import MAX_VALUE_BYTES, SESSIONS
+from django_raftsqlite import errors, reads
+from django_raftsqlite.cache import GroupCache, backend, process, registry
+from django_raftsqlite.cache.options import MAX_VALUE_BYTES
+from django_raftsqlite.cache.sessions import SESSIONS
 from django_raftsqlite.cache.statements import SET, TABLE
 from django_raftsqlite.configuration import TEST, configure
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, Unavailable
@@ -38,7 +37,6 @@ from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.registry import close_node, open_node
 from tests.support.forks import in_child
 from tests.support.nodes import eventually, read, write
-from tests.support.shortages import fails_once
 
 
 def use(folder: Path, alias: str = "cache") -> ProcessNode:
@@ -71,38 +69,8 @@ def make(node: ProcessNode, request: pytest.FixtureRequest) -> Callable[..., Gro
 
 
 @pytest.fixture
-def wait() -> str | None:
-    """OPTIONS["wait"] of the fixture ``cache``."""
-    return None
-
-
-@pytest.fixture
-def cache(make: Callable[..., GroupCache], wait: str | None) -> GroupCache:
-    return make(wait=wait)
-
-
-@pytest.fixture
-def leaderless(node: ProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The node says that it has no leader, whenever a write takes long."""
-    monkeypatch.setattr(outage, "BRIEF_SECONDS", 0.05)
-    monkeypatch.setattr(registry.process_cache("cache").store, "availability", lambda: "down")
-
-
-@pytest.fixture
-def hold(node: ProcessNode, monkeypatch: pytest.MonkeyPatch) -> Iterator[threading.Event]:
-    """The group answers nobody until this is set."""
-    go = threading.Event()
-    ordered = node.ordered()
-    submit = ordered.submit_groups
-
-    def held(*args: Any, **options: Any) -> Any:
-        assert go.wait(30)
-        return submit(*args, **options)
-
-    monkeypatch.setattr(ordered, "submit_groups", held)
-    yield go
-    go.set()
-    registry.process_cache("cache").store.batches.flush()  # type: ignore[attr-defined]
+def cache(make: Callable[..., GroupCache]) -> GroupCache:
+    return make()
 
 
 def rows(node: ProcessNode, cache: GroupCache, what: str = "key") -> list[Any]:
@@ -124,160 +92,131 @@ def test_a_read_opens_no_connection_and_writes_nothing(cache: GroupCache, node: 
     assert connections["cache"].connection is None
 
 
-@pytest.mark.parametrize("wait", ["sessions"])
-def test_what_was_sent_is_read_at_once(cache: GroupCache, hold: threading.Event) -> None:
-    cache.set("a", [1])
-    cache.set_many({"b": 2, "c": 3})
-    assert cache.get_many(["a", "b", "c", "d"]) == {"a": [1], "b": 2, "c": 3}
-    assert cache.touch("a", 100)
-    assert cache.ttl("a") == 100
-    assert cache.delete("b")
-    assert not cache.delete("b")
-    assert (cache.get("a"), cache.get("b"), cache.ttl("b")) == ([1], None, 0)
-    assert cache.get_or_set("b", lambda: 4) == 4
-    assert cache.get("b") == 4
+def refuse(*_arguments: Any, **_options: Any) -> Any:
+    raise Unavailable("no leader", "no leader")
 
 
-@pytest.mark.parametrize("wait", ["sessions"])
-@pytest.mark.usefixtures("leaderless")
-def test_what_cannot_be_sent_is_deleted_later_and_hidden_until_then(
-    cache: GroupCache, node: ProcessNode, hold: threading.Event, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """An old value must not come back because a new one, or its end, was dropped."""
-    monkeypatch.setattr(batches, "MOST_WAITING", 1)
-    monkeypatch.setattr(process, "PAUSE_SECONDS", 0.01)
-    hold.set()
-    cache.set_many({"a": "old", "b": "old", "c": "old"})
-    rows(node, cache)
-    hold.clear()
-    dropped = node.figures()["counters"]["dropped"]
-    for number in range(3):  # one is under way, and one waits
-        cache.set(f"filler{number}", 1)
-    cache.set("a", "new")
-    cache.delete("b")
-    assert cache.set_many({"c": "new"}) == ["c"]
-    assert cache.get_many(["a", "b", "c"]) == {}
-    assert node.figures()["counters"]["dropped"] >= dropped + 3
-    hold.set()
-
-    def deleted() -> bool:
-        assert cache.get_many(["a", "b", "c"]) == {}
-        return {"a", "b", "c"}.isdisjoint(key.rpartition(":")[2] for key in rows(node, cache))
-
-    eventually(deleted, "they are deleted")
-    cache.set("a", "newer")
-    assert rows(node, cache)[-1].endswith(":a")
-    assert cache.get("a") == "newer"
+@contextmanager
+def without_writes(node: ProcessNode) -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(node.ordered(), "submit_groups", refuse)
+        yield
 
 
-@pytest.mark.parametrize("wait", ["sessions"])
-@pytest.mark.usefixtures("leaderless")
-def test_too_much_to_be_deleted_is_a_cache_to_be_emptied_but_for_sessions(
-    cache: GroupCache, node: ProcessNode, hold: threading.Event, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(batches, "MOST_WAITING", 1)
-    monkeypatch.setattr(process, "PAUSE_SECONDS", 0.01)
-    monkeypatch.setattr(process, "MOST_OWED", 5)
-    hold.set()
-    session = f"{SESSIONS}cache1"
-    cache.set("other", "old")
-    cache.set(session, "somebody")
-    hold.clear()
-    for number in range(20):
-        cache.delete(f"key{number}")
-    assert cache.get("other") is None
-    assert cache.get(session) == "somebody"
-    hold.set()
-    eventually(lambda: cache.get("other") is None and len(rows(node, cache)) == 1, "the cache is emptied")
-    assert cache.get(session) == "somebody"
+@contextmanager
+def cut_off(node: ProcessNode) -> Iterator[None]:
+    """The node has its file, but cannot know whether that is current, and cannot write."""
+    with pytest.MonkeyPatch.context() as patch, without_writes(node):
+        patch.setattr(node, "await_current", refuse)
+        yield
 
 
-def acts(chance: random.Random, cache: GroupCache, key: str, known: set[int], number: int) -> set[int]:
-    """Do something with a key that may have one of the known values, or be missing; those it may have then."""
-    match chance.choice(["set", "set", "many", "delete", "touch", "incr", "add", "get_or_set"]):
-        case "set":
-            cache.set(key, number)
-            return {number}
-        case "many":
-            cache.set_many({key: number})
-            return {number}
-        case "delete":
-            cache.delete(key)
-            return set()
-        case "touch":
-            cache.touch(key)
-        case "get_or_set":
-            found = cache.get_or_set(key, number)
-            assert found in known | {number}
-            return known | {found}
-        case "incr":
-            increased = {value + 1 for value in known}
-            try:
-                assert cache.incr(key) in increased, "an old value was increased"
-            except ValueError:
-                return known
-            except OperationalError:
-                return known | increased
-            return increased
-        case "add":
-            try:
-                return {number} if cache.add(key, number) else known
-            except OperationalError:
-                return known | {number}
-    return known
+READS: list[tuple[Callable[[GroupCache], Any], Any]] = [
+    (lambda cache: cache.get("a", "default"), "default"),
+    (lambda cache: cache.get("missing"), None),
+    (lambda cache: cache.get_many(["a"]), {}),
+    (lambda cache: cache.has_key("a"), False),
+    (lambda cache: cache.ttl("a"), None),
+    (lambda cache: cache.keys("*"), []),
+    (lambda cache: asyncio.run(cache.aget("a")), None),
+    (lambda cache: asyncio.run(cache.aget_many(["a"])), {}),
+]
+WRITES: list[tuple[Callable[[GroupCache], Any], Any]] = [
+    (lambda cache: cache.set("a", 2), None),
+    (lambda cache: cache.set("a", 2, xx=True), None),
+    (lambda cache: cache.set_many({"a": 2, "b": 2}), ["a", "b"]),
+    (lambda cache: cache.add("b", 2), None),
+    (lambda cache: cache.get_or_set("b", lambda: 2), 2),
+    (lambda cache: cache.touch("a", 0), None),
+    (lambda cache: cache.persist("a"), None),
+    (lambda cache: cache.incr("a"), None),
+    (lambda cache: cache.incr("a", 0.5), None),
+    (lambda cache: cache.incr("b", ignore_key_check=True), None),
+    (lambda cache: cache.incr_version("a"), None),
+    (lambda cache: cache.delete("a"), None),
+    (lambda cache: cache.delete_many(["a"]), None),
+    (lambda cache: cache.delete_pattern("*"), None),
+    (lambda cache: cache.clear(), None),
+    (lambda cache: asyncio.run(cache.aset("a", 2)), None),
+]
+"""Each call, with its result if the error is ignored."""
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("wait", [None, "sessions"])
-@pytest.mark.parametrize("seed", [*range(6), 212, 430, 550, 578])
-def test_an_old_value_never_comes_back(
-    cache: GroupCache, node: ProcessNode, monkeypatch: pytest.MonkeyPatch, seed: int
-) -> None:
-    """Whatever is dropped, refused, or written though nobody can know."""
-    chance = random.Random(seed)
-    ordered = node.ordered()
-    submit = ordered.submit_groups
-    troubled = True
-
-    def sometimes(*args: Any, **options: Any) -> Any:
-        kind = chance.choice(["done", "done", "refused", "unknown"]) if troubled else "done"
-        if kind == "refused":
-            raise Unavailable("no leader", "no leader")
-        answers = submit(*args, **options)
-        if kind == "unknown":
-            raise CommitOutcomeUnknown("no answer")
-        return answers
-
-    monkeypatch.setattr(ordered, "submit_groups", sometimes)
-    monkeypatch.setattr(process, "PAUSE_SECONDS", 0.01)
-    monkeypatch.setattr(batches, "MOST_WAITING", 2)
-    monkeypatch.setattr(process, "MOST_OWED", chance.choice([1, 100]))
-    known: dict[str, set[int]] = {key: set() for key in "abc"}
-    for number in range(0, 10_000, 100):
-        key = chance.choice("abc")
-        known[key] = acts(chance, cache, key, known[key], number)
-        for each, values in known.items():
-            assert cache.get(each) in {*values, None}, (number, each)
-    troubled = False
-
-    def told() -> bool:
-        return not registry.process_cache("cache")._changes
-
-    eventually(told, "the group knows what was dropped")
-    for key in rows(node, cache):
-        name = key.rpartition(":")[2]
-        assert cache.get(name) in known[name]
+def test_a_node_that_cannot_know_raises_for_every_read(cache: GroupCache, node: ProcessNode) -> None:
+    cache.set("a", 1)
+    with cut_off(node):
+        for call in (*(call for call, _ in READS), lambda cache: cache.lock("a").locked()):
+            with pytest.raises(errors.Unavailable):
+                call(cache)
 
 
-def test_a_write_that_is_repeated_in_a_new_table_is_not_logged_as_dropped(
-    cache: GroupCache, node: ProcessNode, caplog: pytest.LogCaptureFixture
+def test_a_write_that_fails_raises_and_is_never_sent(cache: GroupCache, node: ProcessNode) -> None:
+    cache.set("a", 1)
+    with without_writes(node):
+        for call, _ in WRITES:
+            with pytest.raises(errors.Unavailable):
+                call(cache)
+    cache.set("later", 3)
+    assert rows(node, cache, "value") == [1, 3]
+    assert cache.ttl("a")
+
+
+def test_a_write_whose_outcome_is_unknown_says_so_and_is_left_alone(
+    cache: GroupCache, node: ProcessNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cache.set("a", 1)
-    write(node, f"DROP TABLE {TABLE}")
-    registry.process_cache("cache")._dropped._told = -batches.TOLD_EVERY
-    cache.set("a", 2)
-    assert cache.get("a") == 2
-    assert "dropped" not in caplog.text
+    submit = node.ordered().submit_groups
+
+    def unanswered(*arguments: Any, **options: Any) -> None:
+        submit(*arguments, **options)
+        raise CommitOutcomeUnknown("no answer")
+
+    monkeypatch.setattr(node.ordered(), "submit_groups", unanswered)
+    with pytest.raises(errors.CommitOutcomeUnknown):
+        cache.set("a", 2)
+    assert rows(node, cache, "value") == [2]
+
+
+def test_a_site_that_ignores_exceptions_goes_on_except_for_sessions_and_locks(
+    make: Callable[..., GroupCache], node: ProcessNode
+) -> None:
+    cache, session = make(IGNORE_EXCEPTIONS=True, MAX_VALUE_BYTES=1000), f"{SESSIONS}cache1"
+    cache.set("a", 1)
+    assert cache.set_many({"large": "x" * 1000}) == ["large"]
+    with cut_off(node):
+        assert [call(cache) for call, _ in READS + WRITES] == [result for _, result in READS + WRITES]
+        for call in (cache.get, cache.delete, lambda key: cache.add(key, 1), lambda _: cache.lock("job").acquire()):
+            with pytest.raises(errors.Unavailable):
+                call(session)
+        with pytest.raises(errors.Unavailable):
+            cache.get_or_set("b", lambda: (_ for _ in ()).throw(errors.Unavailable("the site's own query")))
+    assert rows(node, cache, "value") == [1]
+
+
+def test_a_weaker_level_reads_the_file_but_sessions_follow_only_a_block_that_names_the_cache(
+    cache: GroupCache, node: ProcessNode
+) -> None:
+    session = f"{SESSIONS}cache1"
+    cache.set_many({"a": 1, session: 2})
+    with cut_off(node):
+        with reads("local"):
+            assert cache.get("a") == 1
+            with pytest.raises(errors.Unavailable):
+                cache.get(session)
+        with reads("local", using="cache"):
+            assert cache.get_many(["a", session]) == {"a": 1, session: 2}
+
+
+def test_the_level_of_the_caches_database_counts(
+    cache: GroupCache, node: ProcessNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(connections.settings["cache"], "OPTIONS", {"reads": "local"})
+    monkeypatch.setattr(registry._caches, "opened", {})
+    cache.set("a", 1)
+    with cut_off(node):
+        assert cache.get("a") == 1
+        with reads("current"), pytest.raises(errors.Unavailable):
+            cache.get("a")
 
 
 def test_a_value_that_was_not_signed_for_its_place_is_never_loaded(cache: GroupCache, node: ProcessNode) -> None:
@@ -356,79 +295,9 @@ def test_a_page_of_a_few_megabytes_is_cached_unless_the_option_forbids_it(make: 
     page = "x" * 3_000_000
     assert make().set_many({"page": page}) == []
     assert make().get("page") == page
-    assert make(MAX_VALUE_BYTES=1000).set_many({"page": "x" * 1000}) == ["page"]
-    assert make(MAX_BYTES=2**20).set_many({"page": page, "other": page[:900_000]}) == ["page"]
-
-
-@pytest.mark.parametrize("wait", [None, "sessions"])
-def test_a_loop_that_outruns_the_group_loses_no_write(
-    cache: GroupCache, node: ProcessNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(batches, "MOST_WAITING", 3)
-    for number in range(60):
-        cache.set(f"key{number}", number)
-    assert len(rows(node, cache)) == 60
-    for number in range(60):
-        cache.delete(f"key{number}")
-    assert rows(node, cache) == []
-
-
-def test_a_slow_group_is_waited_for(
-    cache: GroupCache, node: ProcessNode, hold: threading.Event, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    store = registry.process_cache("cache").store
-    availability, answers = store.availability, []
-
-    def asked() -> str:
-        answers.append(availability())
-        if len(answers) == 3:
-            hold.set()
-        return answers[-1]
-
-    monkeypatch.setattr(outage, "BRIEF_SECONDS", 0.001)
-    monkeypatch.setattr(store, "availability", asked)
-    cache.set("a", 1)
-    assert read(node, f"SELECT value FROM {TABLE} WHERE space = ?", cache.key_prefix) == [(1,)]
-    assert set(answers) == {"leader"}
-
-
-def test_without_a_leader_only_the_first_write_waits_and_all_are_made_up_for_by_deleting(
-    cache: GroupCache,
-    node: ProcessNode,
-    hold: threading.Event,
-    request: pytest.FixtureRequest,
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    hold.set()
-    cache.set_many({"first": "old", "set": "old", "deleted": "old", "touched": "old", "other": "old"})
-    hold.clear()
-    request.getfixturevalue("leaderless")
-    registry.process_cache("cache")._dropped._told = -batches.TOLD_EVERY
-    cache.set("first", "late")
-    assert "writes to the cache in database 'cache' are dropped" in caplog.text
-    with mock.patch.object(process.ProcessCache, "_await", side_effect=AssertionError("it waits again")):
-        assert cache.set_many({"set": "late"}) == ["set"]
-        assert not cache.delete("deleted"), "or each process could redeem the same token"
-        assert not cache.touch("touched"), "or the holder of a mutex would go on without it"
-    assert cache.get_many(["first", "set", "deleted", "other"]) == {"other": "old"}
-    hold.set()
-    eventually(lambda: len(rows(node, cache)) == 1, "the keys are deleted without another call")
-    assert cache.get_many(["first", "set", "deleted", "other"]) == {"other": "old"}
-    eventually(lambda: not list(node.config.folder.glob("*.owed")), "nothing is owed any more")
-
-
-def test_a_pattern_that_cannot_be_deleted_empties_the_cache_later(
-    cache: GroupCache, node: ProcessNode, hold: threading.Event, request: pytest.FixtureRequest
-) -> None:
-    hold.set()
-    cache.set("page:1", "old")
-    hold.clear()
-    request.getfixturevalue("leaderless")
-    cache.set("first", 1)
-    assert cache.delete_pattern("page:*") == 0
-    assert cache.get("page:1") is None
-    hold.set()
-    eventually(lambda: rows(node, cache) == [], "the cache is emptied")
+    for cache in (make(MAX_VALUE_BYTES=1000), make(MAX_BYTES=2**20)):
+        with pytest.raises(DataError, match="MAX_VALUE_BYTES"):
+            cache.set("page", page)
 
 
 @pytest.fixture(scope="module")
@@ -450,116 +319,9 @@ def writing() -> Iterator[None]:
         yield
 
 
-@pytest.mark.usefixtures("site")
-def test_a_pattern_that_is_on_its_way_hides_only_its_own_keys(cache: GroupCache, hold: threading.Event) -> None:
-    hold.set()
-    cache.set_many({"code": 1, "menu:1": 1, "page:1": 1}, 5)
-    hold.clear()
-    with writing():
-        cache.set_many({"new": 2, "menu:2": 2})
-        cache.delete_pattern("menu:*")
-        cache.delete_pattern("page:*")
-        assert cache.get_many(["code", "new", "menu:1", "menu:2", "page:1"]) == {"code": 1, "new": 2}
-        with pytest.warns(CacheKeyWarning):
-            assert cache.get("a\0") is None
-        assert cache.touch("code", 500)
-        hold.set()
-    assert sorted(cache.keys("*")) == ["code", "new"]
-    assert (cache.ttl("code") or 0) > 5
-
-
-@pytest.mark.usefixtures("site")
-@pytest.mark.parametrize("has_failed", [True, False], ids=["before", "meanwhile"])
-@pytest.mark.parametrize("first", ["pattern", "set"])
-def test_another_pattern_does_not_make_up_for_a_dropped_write(
-    cache: GroupCache, node: ProcessNode, monkeypatch: pytest.MonkeyPatch, first: str, has_failed: bool
-) -> None:
-    cache.set("price:1", "old")
-    local, ordered = registry.process_cache("cache"), node.ordered()
-    submit, sent, go = ordered.submit_groups, threading.Event(), threading.Event()
-
-    def refused(*_args: Any, **_options: Any) -> None:
-        monkeypatch.setattr(ordered, "submit_groups", submit)
-        sent.set()
-        assert go.wait(30)
-        raise Unavailable("no leader", "no leader")
-
-    monkeypatch.setattr(ordered, "submit_groups", refused)
-    with mock.patch.object(local, "_delete_dropped"), writing():
-        cache.delete_pattern("price:*") if first == "pattern" else cache.set("price:1", "new")
-        assert sent.wait(30)
-        if has_failed:
-            go.set()
-            rows(node, cache)
-        cache.delete_pattern("menu:*")
-        go.set()
-        rows(node, cache)
-        assert cache.get("price:1") is None
-        transaction.set_rollback(True, using="shop")  # or the deletions are repeated
-    local._wake.set()
-    eventually(lambda: rows(node, cache) == [], "the old value is deleted")
-
-
-@pytest.mark.parametrize("verb", ["delete", "touch"])
-def test_a_late_write_that_stores_nothing_leaves_a_mutex_to_its_holder(
-    cache: GroupCache, node: ProcessNode, hold: threading.Event, monkeypatch: pytest.MonkeyPatch, verb: str
-) -> None:
-    hold.set()
-    assert cache.add("job", 1)
-    hold.clear()
-    local = registry.process_cache("cache")
-
-    def give_up(answers: Any) -> bool:
-        eventually(answers.running, "the write is sent")
-        return False
-
-    with mock.patch.object(local, "_await", give_up), mock.patch.object(local, "_delete_dropped"):
-        getattr(cache, verb)("job")
-        assert list(node.config.folder.glob("*.owed")), "the process may be killed before the write arrives"
-        hold.set()
-        if not rows(node, cache):  # another machine takes the mutex
-            write(node, SET, cache.key_prefix, cache.make_key("job"), None, 0, 0, 2)
-    local._delete_dropped()
-    assert rows(node, cache, "value") == [2 if verb == "delete" else 1]
-    assert not list(node.config.folder.glob("*.owed"))
-
-
 def write_elsewhere(node: ProcessNode, cache: GroupCache, key: str, value: int) -> None:
     """Set a key as another process would, past this one's queue."""
     write(node, SET, cache.key_prefix, cache.make_key(key), None, 0, 0, value)
-
-
-@pytest.mark.parametrize("wait", ["sessions"])
-@pytest.mark.parametrize("first", ["touch", "get_or_set"])
-def test_a_touch_behind_another_write_stores_no_value(
-    cache: GroupCache, node: ProcessNode, hold: threading.Event, first: str
-) -> None:
-    hold.set()
-    cache.add("hits" if first == "touch" else "other", 1)
-    hold.clear()
-    getattr(cache, first)("hits", 50)
-    assert cache.touch("hits", 100)
-    write_elsewhere(node, cache, "hits", 2)
-    if first == "touch":
-        assert (cache.get("hits"), cache.get_many(["hits"]), cache.ttl("hits")) == (2, {"hits": 2}, 100)
-    hold.set()
-    assert cache.incr("hits") == 3
-    assert 50 < (cache.ttl("hits") or 0) <= 100
-
-
-def test_no_thread_reads_a_value_that_loses_in_get_or_set(
-    cache: GroupCache, node: ProcessNode, hold: threading.Event
-) -> None:
-    hold.set()
-    cache.set("other", 0)
-    hold.clear()
-    with ThreadPoolExecutor() as pool:
-        loser = pool.submit(cache.get_or_set, "secret", 1)
-        eventually(lambda: not batches.sender(node, 10.0).flush(0), "its write is on its way")
-        seen = cache.get("secret")
-        write_elsewhere(node, cache, "secret", 2)
-        hold.set()
-        assert (seen, loser.result()) == (None, 2)
 
 
 @pytest.mark.usefixtures("site")
@@ -583,9 +345,9 @@ def test_a_transaction_that_has_written_learns_that_it_lost_a_race(
     cache: GroupCache, node: ProcessNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def after(rival: Callable[[], object], call: Callable[[], Any]) -> Any:
-        send = process.ProcessCache.send
+        commit = process.ProcessCache.write
         with monkeypatch.context() as patch:
-            patch.setattr(process.ProcessCache, "send", lambda *arguments: (rival(), send(*arguments))[1])
+            patch.setattr(process.ProcessCache, "write", lambda *arguments: (rival(), commit(*arguments))[1])
             return call()
 
     cache.set_many({"token": 1, "mine": 1})
@@ -596,26 +358,42 @@ def test_a_transaction_that_has_written_learns_that_it_lost_a_race(
         assert after(partial(write_elsewhere, node, cache, "secret", 2), lambda: cache.get_or_set("secret", 1)) == 2
 
 
+@pytest.mark.usefixtures("site")
+def test_a_write_in_a_transaction_is_stored_or_raises_at_once(cache: GroupCache, node: ProcessNode) -> None:
+    cache.set("a", 1)
+    with writing():
+        cache.set("b", 2)
+        assert read(node, f"SELECT count(*) FROM {TABLE} WHERE space = ?", cache.key_prefix) == [(2,)]
+        with without_writes(node), pytest.raises(errors.Unavailable):
+            cache.delete("a")
+    assert cache.get("a") == 1, "a deletion that failed is not repeated"
+
+
+@pytest.mark.usefixtures("site")
+def test_a_deletion_that_cannot_be_repeated_raises_after_the_projects_hooks(
+    cache: GroupCache, node: ProcessNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ran = []
+    with pytest.raises(OperationalError, match="was committed, but its deletions") as raised, writing():
+        cache.delete("a")
+        transaction.on_commit(lambda: ran.append(True), using="shop")
+        monkeypatch.setattr(node.ordered(), "submit_groups", refuse)
+    assert ran == [True]
+    assert not isinstance(raised.value, errors.Unavailable), "which would invite a repetition"
+
+
+@pytest.mark.usefixtures("site")
+def test_a_write_that_would_wait_for_its_own_transaction_is_refused() -> None:
+    with writing(), pytest.raises(ImproperlyConfigured, match="would wait for your own transaction"):
+        GroupCache("shop", {}).set("a", 1)
+
+
 @pytest.mark.usefixtures("node")
 @pytest.mark.parametrize("prefix", [None, 7])
 def test_a_key_prefix_need_not_be_a_string(prefix: Any) -> None:
     cache = GroupCache("cache", {"KEY_PREFIX": prefix})
     cache.set("a", "b")
     assert cache.get("a") == "b"
-
-
-def test_what_a_killed_process_owed_is_deleted_by_another(cache: GroupCache, node: ProcessNode) -> None:
-    cache.set_many({"a": "old", "b": "old"})
-
-    def owe_and_die() -> None:
-        local = registry.process_cache("cache")
-        local._delete_dropped = lambda: False  # type: ignore[method-assign]
-        local._outage.lasts = lambda: True  # type: ignore[method-assign]
-        cache.delete("a")
-
-    in_child(owe_and_die)
-    eventually(lambda: len(rows(node, cache)) == 1, "the key is deleted")
-    assert cache.get_many(["a", "b"]) == {"b": "old"}
 
 
 @pytest.mark.parametrize(
@@ -680,7 +458,6 @@ def test_a_test_that_freezes_or_moves_the_time_sees_what_locmem_would_show(
         assert story(cache) == story(LocMemCache(cache.key_prefix, {}))
     finally:
         cache.clear()
-        registry.process_cache("cache").close()
 
 
 def test_a_process_that_freezes_the_time_expires_nothing_for_the_group(cache: GroupCache) -> None:
@@ -720,16 +497,13 @@ def test_a_cache_keeps_to_its_size(make: Callable[..., GroupCache], node: Proces
     assert cache.get("key39")
 
 
-def test_what_is_too_large_is_refused_and_its_old_value_goes(
-    cache: GroupCache, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_what_is_too_large_raises_and_changes_nothing(cache: GroupCache) -> None:
     cache.set("a", "small")
-    cache.set("a", "x" * MAX_VALUE_BYTES)
-    assert 'but OPTIONS["MAX_VALUE_BYTES"] is 8388608' in caplog.text
-    assert cache.get("a") is None
-    assert not cache.add("a", "x" * MAX_VALUE_BYTES)
-    assert cache.set_many({"a": "x" * MAX_VALUE_BYTES, "b": 1}) == ["a"]
-    assert cache.get_many(["a", "b"]) == {"b": 1}
+    large = "x" * MAX_VALUE_BYTES
+    for call in (cache.set, cache.add, lambda key, value: cache.set_many({"b": 1, key: value})):
+        with pytest.raises(DataError, match=r'but OPTIONS\["MAX_VALUE_BYTES"\] is 8388608'):
+            call("a", large)
+    assert cache.get_many(["a", "b"]) == {"a": "small"}
 
 
 def test_to_empty_a_cache_leaves_others_alone(make: Callable[..., GroupCache]) -> None:
@@ -776,9 +550,7 @@ def test_of_the_threads_that_miss_a_value_one_computes_it(cache: GroupCache) -> 
     assert values == [5] * 5
 
 
-def test_a_lock_is_one_holders_until_it_is_released_or_its_time_is_over(
-    cache: GroupCache, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_lock_is_one_holders_until_it_is_released_or_its_time_is_over(cache: GroupCache) -> None:
     with cache.lock("job"):
         assert not cache.lock("job").acquire(blocking=False)
         with (
@@ -787,14 +559,20 @@ def test_a_lock_is_one_holders_until_it_is_released_or_its_time_is_over(
         ):
             pass
     assert cache.get("job") is None
-    with cache.lock("job", timeout=0.001):
+    with pytest.raises(errors.LockLost, match="before its block ended"), cache.lock("job", timeout=0.001):
         time.sleep(0.002)
         other = cache.lock("job")
         assert other.acquire()
-    assert "expired after 0.001 s, before its holder was done" in caplog.text
     assert not cache.lock("job").acquire(blocking=False)
     assert other.release()
     assert not other.release()
+
+
+def test_a_lock_that_cannot_be_released_raises(
+    cache: GroupCache, node: ProcessNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with pytest.raises(errors.Unavailable), cache.lock("job"):
+        monkeypatch.setattr(node.ordered(), "submit_groups", refuse)
 
 
 def test_a_lock_with_a_timeout_of_zero_never_expires_as_in_django_redis(cache: GroupCache) -> None:
@@ -840,7 +618,7 @@ def test_a_thread_whose_time_was_over_does_not_release_the_next_holder_of_a_shar
     assert lock.locked()
 
 
-@pytest.mark.parametrize("step", ["_put_if", "_execute"], ids=["acquiring", "releasing"])
+@pytest.mark.parametrize("step", ["_put_if", "_write"], ids=["acquiring", "releasing"])
 def test_a_cancelled_task_does_not_keep_a_lock(
     cache: GroupCache, node: ProcessNode, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
@@ -898,16 +676,12 @@ def test_keys_are_warned_about_as_django_does(cache: GroupCache) -> None:
     assert len(found) == 1
 
 
-def test_a_key_that_is_no_unicode_is_refused_and_blocks_no_deletion(cache: GroupCache, node: ProcessNode) -> None:
+def test_a_key_that_is_no_unicode_is_refused(cache: GroupCache) -> None:
     cache.set("a", "old")
     for call in (lambda key: cache.set(key, 1), cache.delete, cache.delete_pattern):
         with pytest.raises(UnicodeEncodeError):
             call("\ud800")
     assert cache.get("a") == "old"
-    lines = [json.dumps([cache.key_prefix, cache.make_key(key)]) for key in ("\ud800", "a")]
-    (draft := node.config.folder / "cache-0.new").write_text("\n".join(lines))
-    draft.rename(draft.with_suffix(".owed"))
-    eventually(lambda: not rows(node, cache), "the other key is deleted")
 
 
 def test_a_table_that_is_gone_is_made_again(cache: GroupCache, node: ProcessNode) -> None:
@@ -924,64 +698,27 @@ def test_a_table_that_is_gone_is_made_again(cache: GroupCache, node: ProcessNode
     assert rows(node, cache, "value") == [4]
 
 
-def test_a_group_that_is_being_upgraded_takes_nothing_and_says_nothing(tmp_path: Path) -> None:
-    """Else each page would fail on exactly the node that was upgraded first."""
+def test_a_cluster_whose_protocol_has_no_cache_refuses_writes(tmp_path: Path) -> None:
     name = tmp_path / "old.sqlite3"
-    settings = {**connections.settings["default"], "NAME": str(name), "OPTIONS": {}, TEST: True}
+    settings = {**connections.settings["default"], "NAME": str(name), "OPTIONS": {"timeout": 0.5}, TEST: True}
     open_node(replace(configure("old", settings).node, protocols=(1, 2)))
     connections.settings["old"] = settings
     try:
-        cache = GroupCache("old", {})
-        cache.set("a", 1)
-        assert cache.set_many({"b": 1}) == ["b"]
-        assert cache.get("a") is None
-        assert not cache.add("a", 1)
-        assert not cache.delete("a")
-        cache.clear()
-        with pytest.raises(ValueError, match="not found"):
-            cache.incr("a")
-        with pytest.raises(NotSupportedError, match="upgrade the others first"):
-            cache.lock("a").acquire()
+        with pytest.raises(errors.Unavailable, match="upgrade all members"):
+            GroupCache("old", {}).set("a", 1)
     finally:
         close_node(name)
         del connections.settings["old"]
 
 
-def test_a_node_that_cannot_be_read_is_an_empty_cache(
-    cache: GroupCache, node: ProcessNode, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    cache.set("a", 1)
-    rows(node, cache)
-    asked = []
-
-    def refuse() -> int:
-        asked.append(1)
-        raise Unavailable("its content differs", "suspect")
-
-    monkeypatch.setattr(node.readers, "permit", refuse)
-    assert [cache.get("a", "missing") for _ in range(5)] == ["missing"] * 5
-    assert cache.get_many(["a"]) == {}
-    assert len(asked) == 1, "each page would wait"
-    assert "the cache in database 'cache' cannot be read: its content differs" in caplog.text
-    monkeypatch.undo()
-    monkeypatch.setattr(registry.process_cache("cache").store, "_again", 0)
-    assert cache.get("a") == 1
-
-
-@pytest.mark.parametrize("wait", ["sessions"])
-def test_a_forked_child_uses_the_cache_and_sends_nothing_of_its_parent(
-    cache: GroupCache, node: ProcessNode, hold: threading.Event
-) -> None:
+def test_a_forked_child_uses_the_cache(cache: GroupCache) -> None:
     cache.set("n", 1)
 
     def check() -> None:
-        hold.set()
-        assert cache.get("n") is None, "the parent has yet to send it"
-        assert cache.add("child", 1)
+        assert cache.incr("n") == 2
 
     in_child(check)
-    assert cache.get("child") == 1
-    assert cache.get("n") == 1
+    assert cache.get("n") == 2
 
 
 def test_a_test_without_this_database_has_a_cache_of_its_own(cache: GroupCache, node: ProcessNode) -> None:
@@ -1014,7 +751,10 @@ def test_a_test_without_this_database_has_a_cache_of_its_own(cache: GroupCache, 
     [
         ("nowhere", {}, "needs the django_raftsqlite database 'nowhere'"),
         ("cache", {"WAIT": True}, "has no option 'WAIT'"),
-        ("cache", {"wait": "yes"}, "OPTIONS\\[\"wait\"\\] of a GroupCache is 'yes'"),
+        ("default", {}, "needs a database of its own. Add DATABASES"),
+        ("cache", {"wait": False}, "is False, but every write now waits.*Delete the option"),
+        ("cache", {"wait": "sessions"}, "is 'sessions', but every write now waits.*Delete the option"),
+        ("cache", {"IGNORE_EXCEPTIONS": "no"}, "use True or False"),
         ("cache", {"MAX_VALUE_BYTES": 2**30}, "use a number of bytes up to OPTIONS"),
         ("cache", {"MAX_BYTES": "64M"}, "OPTIONS\\[\"MAX_BYTES\"\\] of a GroupCache is '64M'"),
     ],
@@ -1029,7 +769,7 @@ def test_without_a_location_it_is_in_the_database_called_cache(cache: GroupCache
     assert cache.get("a") == 1
 
 
-def test_threads_that_begin_together_share_what_was_sent(node: ProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_threads_that_begin_together_share_one_cache(node: ProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
     first = registry.process_cache("cache")
 
     @contextmanager
@@ -1040,11 +780,3 @@ def test_threads_that_begin_together_share_what_was_sent(node: ProcessNode, monk
     monkeypatch.setattr(registry._caches, "opened", {})
     monkeypatch.setattr(registry._caches, "_mutex", behind_another_thread())
     assert registry.process_cache("cache") is first
-
-
-def test_pending_deletions_are_retried_after_a_lack_of_memory(cache: GroupCache, node: ProcessNode) -> None:
-    cache.set("a", "old")
-    (key,), local = rows(node, cache), registry.process_cache("cache")
-    with fails_once(local, "_delete_dropped", MemoryError(), thread="raftsqlite-cache"):
-        local._adopt([(cache.key_prefix, key)])
-    eventually(lambda: not rows(node, cache), "the key is deleted")

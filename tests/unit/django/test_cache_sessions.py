@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shutil
-import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
@@ -26,10 +25,9 @@ from django.http import HttpRequest, HttpResponse
 from django.test import Client, override_settings
 from django.urls import path
 
-from django_raftsqlite import exceptions
-from django_raftsqlite.cache.ordering import Marks
-from django_raftsqlite.checks.caches import of_caches
+from django_raftsqlite import errors, exceptions
 from django_raftsqlite.configuration import TEST, configure
+from django_raftsqlite.gateway.batches import Sender
 from django_raftsqlite.node.registry import close_node, open_node
 from django_raftsqlite.validation import check_settings
 from tests.support.nodes import eventually, read
@@ -61,7 +59,7 @@ def count(request: HttpRequest) -> HttpResponse:
 
 
 def page(request: HttpRequest) -> HttpResponse:
-    """What a page does with a cache, and can do without."""
+    """What a page does with a cache."""
     cache.set("a", 1)
     cache.set_many({"b": 1, "c": 2})
     cache.touch("b")
@@ -120,7 +118,7 @@ def running(folder: Path, timeout: float = 30.0) -> Iterator[InProcessMachines]:
     try:
         eventually(lambda: all(node.status()["ready"] for node in site.nodes), "the cluster is founded")
         with override_settings(CACHES={"default": CACHE}):
-            eventually(lambda: cache.add("ready", 1), "the group takes writes")
+            assert cache.add("ready", 1)
         yield site
     finally:
         site.close()
@@ -141,6 +139,17 @@ def _pages(database: Any) -> Iterator[None]:
         yield
 
 
+BARE = [
+    "django.contrib.sessions.middleware.SessionMiddleware",
+    "django.contrib.auth.middleware.AuthenticationMiddleware",
+]
+
+
+def refuse(*_arguments: Any, **_options: Any) -> Any:
+    raise exceptions.Unavailable("this node lags", "too slow")
+
+
+@override_settings(MIDDLEWARE=BARE)
 def test_who_logs_in_on_one_machine_is_known_on_the_next(site: InProcessMachines) -> None:
     client = Client()
     for number in range(LOGINS):
@@ -155,23 +164,29 @@ def test_who_logs_in_on_one_machine_is_known_on_the_next(site: InProcessMachines
             assert client.get("/who/").content == b"AnonymousUser", number
 
 
-def test_a_node_that_lags_answers_503_and_logs_nobody_out(
-    site: InProcessMachines, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("ignore", [False, True])
+@pytest.mark.parametrize(
+    ("ours", "status"), [([], 500), (["django_raftsqlite.middleware.SessionConsistencyMiddleware"], 503)]
+)
+def test_a_node_that_lags_fails_and_neither_fakes_nor_loses_a_logout(
+    site: InProcessMachines, ours: list[str], status: int, ignore: bool
 ) -> None:
     """Django takes a session that cannot be read for one that has ended, and deletes its cookie."""
-    client = Client()
-    client.get("/enter/")
-
-    def catch_up(*_: Any, **__: Any) -> bool:
-        raise exceptions.Unavailable("this node lags", "too slow")
-
-    site.send_to(1)
-    monkeypatch.setattr("django_raftsqlite.gateway.access.ensure", catch_up)
-    response = client.get("/who/")
-    assert response.status_code == 503
-    assert "sessionid" not in response.cookies
-    monkeypatch.undo()
-    assert client.get("/who/").content == b"anna"
+    options = {"default": {**CACHE, "OPTIONS": {"IGNORE_EXCEPTIONS": ignore}}}
+    with override_settings(MIDDLEWARE=ours + BARE, CACHES=options):
+        client = Client(raise_request_exception=False)
+        client.get("/enter/")
+        site.send_to(1)
+        with mock.patch.object(site.nodes[1], "await_current", refuse):
+            for page in ("/who/", "/leave/"):
+                response = client.get(page)
+                assert response.status_code == status
+                assert "sessionid" not in response.cookies
+            session = SessionStore(client.cookies["sessionid"].value)
+            with pytest.raises(errors.Unavailable):
+                asyncio.run(session.aload())
+            assert session.session_key
+        assert client.get("/who/").content == b"anna"
 
 
 def test_a_page_that_waits_for_its_writes_gets_no_cookie(site: InProcessMachines) -> None:
@@ -196,23 +211,6 @@ def test_a_session_that_is_deleted_while_it_is_saved_stays_deleted(site: InProce
     assert cache.get(session.cache_key) is None
 
 
-def test_an_engine_with_its_own_save_loses_no_session_while_the_site_lags(
-    site: InProcessMachines, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    class Logging(SessionStore):
-        def save(self, must_create: bool = False) -> None:
-            super().save(must_create)
-
-    monkeypatch.setitem(sys.modules, "logging_engine", SimpleNamespace(SessionStore=Logging))
-    with override_settings(SESSION_ENGINE="logging_engine", CACHES={"default": CACHE}):
-        session = Logging()
-        session.create()
-        monkeypatch.setattr(Marks, "may_store", lambda *_: False)
-        session["user"] = "anna"
-        session.save()
-        assert Logging(session.session_key).get("user") == "anna"
-
-
 def test_cached_db_still_fills_the_cache_with_set(site: InProcessMachines) -> None:
     with override_settings(SESSION_ENGINE=cached_db.__name__, CACHES={"default": CACHE}):
         session = cached_db.SessionStore()
@@ -221,29 +219,20 @@ def test_cached_db_still_fills_the_cache_with_set(site: InProcessMachines) -> No
         assert cache.get(session.cache_key) == {"user": "anna"}
 
 
+def test_cached_db_does_not_hide_a_write_that_left_the_old_session_in_the_cache(site: InProcessMachines) -> None:
+    with override_settings(SESSION_ENGINE=cached_db.__name__, CACHES={"default": CACHE}):
+        session = cached_db.SessionStore()
+        session.create()
+        with mock.patch.object(Sender, "execute", refuse), pytest.raises(errors.Unavailable):
+            session.save()
+
+
 def test_who_is_only_counted_gets_no_cookie(site: InProcessMachines) -> None:
     """Else no page with a counter could be kept by a proxy."""
     response = Client().get("/count/")
     assert response.content == b"1"
     assert not response.cookies
     assert not response.has_header("Vary")
-
-
-@pytest.mark.parametrize("wait", [None, pytest.param("sessions", marks=pytest.mark.slow)])
-def test_a_group_without_a_leader_delays_no_page(tmp_path: Path, wait: str | None) -> None:
-    with running(tmp_path, timeout=2.0) as site:
-        client = Client()
-        client.get("/enter/")
-        for node in site.nodes[1:]:
-            close_node(node.config.name)
-        status = site.nodes[0].status
-        eventually(lambda: status()["leader"] is None, "the last node knows no leader")
-        options = {"default": {**CACHE, "OPTIONS": {"wait": wait}}}
-        with override_settings(CACHES=options):
-            for number in range(300 if wait else 60):  # each write would take two seconds
-                assert client.get("/page/").content in ({b"4 1"} if wait and number < 100 else {b"4 1", b"4"}), number
-        assert client.get("/who/").content == b"anna"
-        assert site.nodes[0].figures()["counters"]["dropped"]
 
 
 def test_a_machine_that_lost_its_disk_swallows_neither_a_logout_nor_a_deletion(tmp_path: Path) -> None:
@@ -256,11 +245,15 @@ def test_a_machine_that_lost_its_disk_swallows_neither_a_logout_nor_a_deletion(t
         for file in tmp_path.glob(f"{configs[0].name.name}*"):
             file.unlink()
 
-        assert cache.get("price") is None
-        cache.delete("price")
-        for call in (lambda: SessionStore().delete("s" * 32), lambda: cache.incr("price")):
+        for call in (
+            lambda: cache.delete("price"),
+            lambda: SessionStore().delete("s" * 32),
+            lambda: cache.incr("price"),
+        ):
             with pytest.raises(OperationalError, match="never caught up"):
                 call()
+        with pytest.raises(errors.Unavailable):
+            cache.get("price")
         connection = connections["cache"]
         connection.ensure_connection()
         with pytest.raises(OperationalError, match="never caught up"):
@@ -271,7 +264,9 @@ def test_a_machine_that_lost_its_disk_swallows_neither_a_logout_nor_a_deletion(t
             node.backend()
         eventually(lambda: site.nodes[1].status()["ready"], "the others have a leader")
         keys = partial(read, site.nodes[1], "SELECT key FROM raftsqlite_cache ORDER BY key")
-        eventually(lambda: keys() == [(":1:ready",)], "the deletion is made up for")
+        eventually(lambda: open_node(configs[0]).status()["ready"], "the machine has caught up")
+        assert cache.get("price") == 10
+        assert keys() == [(":1:price",), (":1:ready",)]
         with closing(connection):
             assert connection.cursor().execute("PRAGMA foreign_keys").fetchall() == [(1,)]
 
@@ -282,29 +277,17 @@ def test_a_machine_that_lost_its_disk_swallows_neither_a_logout_nor_a_deletion(t
         (CACHE, []),
         ({"BACKEND": CACHE["BACKEND"]}, []),
         ({**CACHE, "LOCATION": ["a", "b"]}, ["raftsqlite.E013"]),
-        ({**CACHE, "OPTIONS": {"wait": False}}, ["raftsqlite.E014"]),
+        ({**CACHE, "OPTIONS": {"wait": False}}, ["raftsqlite.E013"]),
         ({**CACHE, "LOCATION": "nowhere"}, ["raftsqlite.E013"]),
-        ({**CACHE, "OPTIONS": {"wait": "no"}}, ["raftsqlite.E013"]),
-        ({**CACHE, "LOCATION": "default"}, ["raftsqlite.W017"]),
+        ({**CACHE, "OPTIONS": {"wait": "sessions"}}, ["raftsqlite.E013"]),
+        ({**CACHE, "OPTIONS": {"wait": True}}, []),
+        ({**CACHE, "LOCATION": "default"}, ["raftsqlite.E013"]),
         ({"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}, []),
     ],
 )
-def test_settings_that_log_users_out_or_name_no_group_are_found(
+def test_settings_that_were_removed_or_name_no_group_are_found(
     monkeypatch: pytest.MonkeyPatch, cache: dict[str, Any], ids: list[str]
 ) -> None:
     monkeypatch.setitem(connections.settings, "cache", connections.settings["default"])
     with override_settings(CACHES={"default": cache}, SESSION_ENGINE="django.contrib.sessions.backends.cache"):
         assert [message.id for message in check_settings() if "CACHES" in str(message.msg)] == ids
-
-
-@pytest.mark.parametrize(("size", "ids"), [(1, []), (3, ["raftsqlite.E014"])])
-def test_sessions_on_several_machines_need_the_middleware(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, size: int, ids: list[str]
-) -> None:
-    peers = [f"127.0.0.1:{port}" for port in free_ports(size)]
-    options = {"node": peers[0], "peers": peers, "secret": "s" * 16} if size > 1 else {}
-    database = {**connections.settings["default"], "NAME": str(tmp_path / "db"), "OPTIONS": options, TEST: False}
-    monkeypatch.setitem(connections.settings, "cache", database)
-    assert [message.id for message in of_caches()] == []
-    with override_settings(MIDDLEWARE=["django.contrib.sessions.middleware.SessionMiddleware"]):
-        assert [message.id for message in of_caches()] == ids

@@ -27,7 +27,7 @@ from django.test import AsyncClient, AsyncRequestFactory, Client, RequestFactory
 from django.test.utils import setup_test_environment, teardown_test_environment
 from django.urls import path
 
-from django_raftsqlite import exceptions
+from django_raftsqlite import Unavailable, exceptions, reads
 from django_raftsqlite.configuration import TEST, configure
 from django_raftsqlite.gateway import Gateway, gateway
 from django_raftsqlite.node.registry import close_node, open_node
@@ -695,12 +695,19 @@ def test_under_asgi_the_file_is_sent_chunk_by_chunk(video):
     assert asyncio.run(pieces()) == [DATA[start : start + CHUNK] for start in range(0, len(DATA), CHUNK)]
 
 
-def test_without_a_leader_known_files_are_served_and_others_are_not_called_missing(video, monkeypatch):
+def test_without_a_leader_files_are_served_only_at_a_weaker_level_and_none_is_called_missing(video, monkeypatch):
     def no_leader(*_, **__):
         raise exceptions.Unavailable("no leader is known", "no leader")
 
     monkeypatch.setattr(Gateway, "read_barrier", no_leader)
-    assert (get().status_code, get("open/new").status_code) == (200, 503)
+    monkeypatch.setattr(Gateway, "await_current", no_leader)
+    assert (get().status_code, get("open/new").status_code) == (503, 503)
+    storage = storages["default"]
+    for read in (storage.open, storage.exists, storage.size, storage.listdir, storage.get_modified_time):
+        with pytest.raises(Unavailable):
+            read("open/a.mp4")
+    with reads("local"):
+        assert (get().status_code, get("open/new").status_code) == (200, 503)
 
 
 # ---- import and export

@@ -2,24 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from cache.tests import BaseCacheTests, caches_setting_for_tests  # type: ignore[import-not-found]
 from django.core.cache import cache, caches
 from django.test import TestCase, TransactionTestCase, override_settings, tag
 
 DATABASES = {"default", "other"}
-
-
-def settings(**options: Any) -> dict[str, dict[str, Any]]:
-    """Limits are kept to the entry only by a cache that waits for its writes."""
-    found: dict[str, dict[str, Any]] = caches_setting_for_tests(
-        BACKEND="django_raftsqlite.cache.GroupCache", LOCATION="other"
-    )
-    for each in found.values():
-        given = each.get("OPTIONS", {})
-        each["OPTIONS"] = {**given, **options, **({"wait": True} if options and "MAX_ENTRIES" in given else {})}
-    return found
+CACHES = caches_setting_for_tests(BACKEND="django_raftsqlite.cache.GroupCache", LOCATION="other")
 
 
 class Tests(BaseCacheTests):  # type: ignore[misc]
@@ -37,28 +25,18 @@ class Tests(BaseCacheTests):  # type: ignore[misc]
         caches["prefix"].clear()  # which the others leave alone
 
 
-@override_settings(CACHES=settings())
+@override_settings(CACHES=CACHES)
 class GroupCacheTests(Tests, TestCase):
-    """Writes are waited for while the group answers."""
+    """Django's tests, within a TestCase's transactions."""
 
 
-@override_settings(CACHES=settings(wait="sessions"))
-class QueuingGroupCacheTests(Tests, TestCase):
-    """Most writes are sent, and not waited for."""
-
-
-@override_settings(CACHES=settings(wait=True))
-class WaitingGroupCacheTests(Tests, TestCase):
-    """All are waited for."""
-
-
-@override_settings(CACHES=settings(wait="sessions"))
+@override_settings(CACHES=CACHES)
 class LastTests(TransactionTestCase):
     """After tests that commit, the nodes of a group are compared."""
 
     available_apps = ["cache"]
     databases = DATABASES
 
-    def test_what_was_sent_counts_for_what_is_waited_for(self) -> None:
+    def test_a_value_can_be_increased(self) -> None:
         cache.set("last", 1)
         self.assertEqual(cache.incr("last"), 2)
