@@ -74,7 +74,7 @@ def prepare(debian: Path) -> None:
     subprocess.run([*pip, "--wheel-dir", wheels, f"{ROOT}[certs,encryption]", *WHEELS], check=True)
     download = [sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--dest", wheels]
     subprocess.run([*download, f"apsw=={OLDEST.apsw}"], check=True)
-    subprocess.run(["cp", *ROOT.glob("tests/fixtures/format*/*-0.[3-9].*.whl"), wheels], check=True)
+    subprocess.run(["cp", *ROOT.glob("tests/fixtures/format*/*.whl"), wheels], check=True)
     subprocess.run(["git", "clone", "--quiet", "--bare", "--no-local", ROOT, wheels / "raftsqlite.git"], check=True)
 
 

@@ -314,7 +314,7 @@ def test_a_group_of_three_is_upgraded_node_by_node_while_it_writes(
     def node(number: int, release: Path) -> Node:
         return start(release, folder / f"n{number}", PEERS[number], " ".join(PEERS), SECRET)
 
-    nodes = [node(number, PREVIOUS) for number in range(3)]  # the oldest release that can connect
+    nodes = [node(number, PREVIOUS) for number in range(3)]
     for each in nodes:
         each.ready()
     expected = EXPECTED["format4"]["three"]

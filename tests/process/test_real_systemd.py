@@ -138,6 +138,7 @@ def test_a_site_of_0_3_0_upgrades_with_its_own_folder_and_then_with_a_new_one(si
         "django-raftsqlite==0.7.0": "",
         "django-raftsqlite==0.8.0": "",
         "django-raftsqlite==0.9.0": "",
+        "django-raftsqlite==0.10.0": "",
         "--upgrade django-raftsqlite": "",
     }
     for release, setting in steps.items():

@@ -9,7 +9,7 @@ import tempfile
 from functools import cache
 from pathlib import Path
 
-PREVIOUS = Path(__file__).parents[1] / "fixtures/format10/django_raftsqlite-0.9.0-py3-none-any.whl"
+PREVIOUS = Path(__file__).parents[1] / "fixtures/format11/django_raftsqlite-0.10.0-py3-none-any.whl"
 """The release from which a running cluster upgrades."""
 
 
