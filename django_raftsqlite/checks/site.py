@@ -26,12 +26,14 @@ LARGE = 10 * 10**9
 
 
 def of_middleware(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:
-    """Warn if sessions are read and saved outside of SessionConsistencyMiddleware, even on a laptop."""
+    """Warn if sessions are read and saved outside of SessionConsistencyMiddleware, where reads may be stale."""
+    if all(each.reads.level in {"current", "leader"} for each in configurations.values()):
+        return
     ours, theirs = (
         next((number for number, path in enumerate(settings.MIDDLEWARE) if is_a(path, kind)), None)
         for kind in (SessionConsistencyMiddleware, SessionMiddleware)
     )
-    if not configurations or ours is None or theirs is None or settings.SESSION_ENGINE == IN_A_COOKIE:
+    if ours is None or theirs is None or settings.SESSION_ENGINE == IN_A_COOKIE:
         return
     if ours > theirs:
         yield checks.Warning(

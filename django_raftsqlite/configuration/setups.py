@@ -12,22 +12,17 @@ from typing import Any, Final
 
 POSTGRESQL_OPTIONS: Final = {"compatibility": "postgresql", "collation": "en_US"}
 
-_MIDDLEWARE: Final = 'MIDDLEWARE = ["django_raftsqlite.middleware.SessionConsistencyMiddleware", *MIDDLEWARE]'
-
 
 def sqlite_setup() -> str:
-    """Return the lines for a SQLite site, which keeps its file and its options, such as ``"transaction_mode"``."""
-    return (
-        'DATABASES["default"]["ENGINE"] = "django_raftsqlite"\n'
-        f'DATABASES["default"].setdefault("OPTIONS", {{}})["reads"] = "current"\n{_MIDDLEWARE}'
-    )
+    """Return the line for a SQLite site, which keeps its file and its options, such as ``"transaction_mode"``."""
+    return 'DATABASES["default"]["ENGINE"] = "django_raftsqlite"'
 
 
 def postgresql_setup(options: Mapping[str, Any] = POSTGRESQL_OPTIONS) -> str:
     """Return the lines for a PostgreSQL site or a new project. They replace the options, which are libpq's."""
     return (
         'DATABASES["default"] |= {"ENGINE": "django_raftsqlite", "NAME": f"{BASE_DIR}/db.sqlite3"}\n'
-        f'DATABASES["default"]["OPTIONS"] = {json.dumps(options)}\n{_MIDDLEWARE}'
+        f'DATABASES["default"]["OPTIONS"] = {json.dumps(options)}'
     )
 
 

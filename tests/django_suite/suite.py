@@ -30,7 +30,7 @@ class Way:
     nodes: int = 1
     attached: bool = False
     isolation_level: str = ""
-    setup: str = "bare"
+    setup: str = "sqlite"
 
     def __str__(self) -> str:
         if self.engine != "ours":

@@ -41,7 +41,7 @@ RUNS = [
         for django, way, setup in product(("5.2", "6.1"), (ONE_NODE, FOLLOWER, ATTACHED), setups.RECOMMENDED)
     ),
     _case(FOLLOWER, "sqlite", "6.1", FEW_LABELS, in_ci=True),
-    _case(ONE_NODE, "bare", "5.2", MORE_LABELS),
+    _case(ONE_NODE, "sqlite", "5.2", MORE_LABELS),
     _case(ONE_NODE, "postgresql", "5.2", MORE_LABELS),
 ]
 

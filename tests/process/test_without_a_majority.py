@@ -16,6 +16,7 @@ BASE_DIR.mkdir(exist_ok=True)
 SECRET_KEY, ALLOWED_HOSTS, ROOT_URLCONF, STATIC_URL = "x" * 50, ["testserver"], "pages", "/static/"
 INSTALLED_APPS = [f"django.contrib.{name}" for name in ("admin", "auth", "contenttypes", "sessions", "messages")]
 MIDDLEWARE = [
+    "django_raftsqlite.middleware.SessionConsistencyMiddleware",
     "django.contrib.sessions.middleware.SessionMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",
     "django.contrib.messages.middleware.MessageMiddleware",

@@ -24,7 +24,7 @@ def commands(page: str) -> list[list[str]]:
 
 def setups(page: str) -> list[str]:
     """Return a page's blocks of settings that switch a project to this backend."""
-    return [block for block in blocks(page, "python") if "SessionConsistencyMiddleware" in block]
+    return [block for block in blocks(page, "python") if '["django_raftsqlite", *INSTALLED_APPS]' in block]
 
 
 ROUTINE = {

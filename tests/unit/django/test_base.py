@@ -39,7 +39,7 @@ from django_raftsqlite.node.registry import open_node
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
 from tests.support.row_locks import prefer_the_lease
 
-pytestmark = [pytest.mark.usefixtures("database"), pytest.mark.setups("postgresql", "bare")]
+pytestmark = [pytest.mark.usefixtures("database"), pytest.mark.setups("postgresql", "sqlite")]
 
 
 def texts() -> list[str]:

@@ -174,6 +174,6 @@ def test_the_settings_for_a_sqlite_site_keep_its_file_and_its_options(tmp_path: 
     database = {"ENGINE": "django.db.backends.sqlite3", "NAME": tmp_path / "shop.db", "OPTIONS": dict(options)}
     names = {"DATABASES": {"default": database}, "INSTALLED_APPS": (), "MIDDLEWARE": ()}
     exec(setups("quickstart.md")[1], names)
-    assert (database["NAME"], database["OPTIONS"]) == (tmp_path / "shop.db", {**options, "reads": "current"})
+    assert (database["NAME"], database["OPTIONS"]) == (tmp_path / "shop.db", options)
     found = configure("default", ConnectionHandler(names["DATABASES"]).settings["default"])
     assert not found.read_committed and found.transaction_mode == "IMMEDIATE"

@@ -188,8 +188,8 @@ PATH = ["../README.md", "quickstart.md", "whole-stack.md", "moving.md"]
 
 
 def test_a_newcomer_meets_only_the_two_setups_that_the_commands_print() -> None:
-    app = 'INSTALLED_APPS = ["django_raftsqlite", *INSTALLED_APPS]\nMIDDLEWARE ='
-    postgresql, sqlite = (each.replace("MIDDLEWARE =", app) + "\n" for each in (postgresql_setup(), sqlite_setup()))
+    app = 'INSTALLED_APPS = ["django_raftsqlite", *INSTALLED_APPS]'
+    postgresql, sqlite = (f"{each}\n{app}\n" for each in (postgresql_setup(), sqlite_setup()))
     assert {page: setups(page) for page in PATH} == {
         "../README.md": [postgresql, sqlite],
         "quickstart.md": [postgresql, sqlite],
