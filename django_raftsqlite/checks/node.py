@@ -4,10 +4,15 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 
 from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.core.files.storage import storages
 
+from ..backups.fitness import why_unfit
+from ..backups.places import OpenStorage
 from ..common.encryption import UnusableKey
 from ..exceptions import Error
 from ..node.api import NodeConfig
@@ -60,6 +65,17 @@ def of_backup_key(alias: str, node: NodeConfig) -> Iterator[checks.CheckMessage]
         node.backup_key.public_keys()
     except UnusableKey as error:
         yield checks.Error(f"{alias}: nothing can be backed up, because {error}.", id="raftsqlite.E015")
+
+
+def of_backup_storage(alias: str, node: NodeConfig) -> Iterator[checks.CheckMessage]:
+    """Report a storage to which nothing is backed up. That too stops ``migrate``, but no running site."""
+    if node.archive is None or not isinstance(node.archive.open, OpenStorage):
+        return
+    name = node.archive.open.storage
+    with suppress(ImproperlyConfigured):  # the status reports a storage that cannot be opened
+        if (why := why_unfit(storages[name])) is not None:
+            message = f'{alias}: nothing can be backed up, because STORAGES["{name}"] {why}.'
+            yield checks.Error(message, id="raftsqlite.E074")
 
 
 def of_backups(alias: str, status: NodeStatus) -> Iterator[checks.CheckMessage]:

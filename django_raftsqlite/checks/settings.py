@@ -18,7 +18,7 @@ from django.conf import settings
 from django.core import checks
 
 from ..common.addresses import split_address
-from ..common.disks import HOST_FILE_SYSTEMS, NETWORK_FILE_SYSTEMS, file_system_of  # noqa: F401 - for site.py
+from ..common.disks import HOST_FILE_SYSTEMS, file_system_of
 from ..common.interruptions import raise_if_interruption
 from ..common.unhooked import UnhookedConnection
 from ..configuration import Configuration

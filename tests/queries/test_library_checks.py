@@ -45,10 +45,35 @@ def test_triggers_column_types_and_apps_are_named_only_where_they_lose_their_eff
     installed = "INSTALLED_APPS += ['watson']\n"
     project.use("on", installed + SWITCH)
     found = messages(project)
-    assert found["W061"].endswith(": shop.Kept.soft_delete.")
-    columns = found["W062"].replace("shop.Member.", "").rpartition(": ")[2]
+    assert found["E070"].endswith(": shop.Kept.soft_delete.")
+    columns = found["E071"].replace("shop.Member.", "").rpartition(": ")[2]
     assert columns == "mailbox (citext), aliases (citext[]), nickname (citext), path (ltree), period (interval)."
     assert "The app watson does less" in found["W063"]
     for name, settings in (("off", ""), ("elsewhere", SWITCH + ELSEWHERE)):
         project.use(name, installed + settings)
-        assert not {"W061", "W062", "W063"} & set(messages(project))
+        assert not {"E070", "E071", "W063"} & set(messages(project))
+
+
+QUERY = """
+import django
+from django.db import connection
+django.setup()
+print(connection.cursor().execute("SELECT 1").fetchone())
+"""
+
+
+def test_a_process_that_runs_no_checks_refuses_each_fault_until_it_is_silenced(tmp_path: Path) -> None:
+    project = site(tmp_path, MODELS)
+    settings = f"""{SWITCH}
+DATABASES["old"] = {{"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3"}}
+from django_raftsqlite.sqlite.determinism import stemmer
+stemmer._installed = lambda: "3.0.1"
+"""
+    silenced = []
+    for fault in ("raftsqlite.E072", "raftsqlite.E070", "raftsqlite.E071", "raftsqlite.E073"):
+        project.use(fault[-4:], settings, f"SILENCED_SYSTEM_CHECKS = {silenced}")
+        assert f"ImproperlyConfigured: ({fault})" in project.run("-c", QUERY, status=1).stderr
+        silenced.append(fault)
+    assert not (tmp_path / "db.sqlite3").exists()
+    project.use("decided", settings, f"SILENCED_SYSTEM_CHECKS = {silenced}")
+    assert project.run("-c", QUERY) == "(1,)"

@@ -23,6 +23,7 @@ from django_raftsqlite.validation import check_alias, check_deployment, check_gr
 
 ROOT = Path(__file__).resolve().parents[3]
 PEERS = [f"127.0.0.1:{port}" for port in range(7101, 7104)]
+LOCAL = "django.core.files.storage.FileSystemStorage"
 SECRET = "a secret that is in the code"
 
 
@@ -69,6 +70,24 @@ def test_a_file_on_the_network_is_not_opened_even_through_a_link(
     monkeypatch.setattr(disks, "MOUNTS", tmp_path / "mounts")
     with pytest.raises(ImproperlyConfigured, match=r"network file system \(nfs\).*local disk"):
         configure("default", settings(tmp_path))
+
+
+@pytest.mark.parametrize(
+    ("backups", "said"),
+    [
+        ({"BACKEND": LOCAL}, "visitors could download"),
+        ({"BACKEND": LOCAL, "OPTIONS": {"location": "static/../static/backups"}}, "visitors could download"),
+        ({"BACKEND": "django_raftsqlite.storage.GroupStorage"}, "lost together with the machines"),
+        ({"BACKEND": LOCAL, "OPTIONS": {"location": "media-backups"}}, None),
+    ],
+)
+def test_a_storage_of_backups_that_is_served_or_in_the_cluster_is_an_error(
+    tmp_path: Path, backups: dict[str, Any], said: str | None
+) -> None:
+    with override_settings(MEDIA_ROOT="media", STATIC_ROOT="static", STORAGES={"backups": backups}):
+        node = configure("default", settings(tmp_path, archive={"storage": "backups"})).node
+        found = [(each.id, said in each.msg) for each in node_checks.of_backup_storage("default", node)]
+    assert found == [("raftsqlite.E074", True)] * bool(said)
 
 
 def test_a_system_that_tells_no_mounts_is_no_fault(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -148,10 +148,16 @@ def test_an_operator_can_name_more_columns(client: Client, node_config: NodeConf
             hidden_columns()
 
 
-def test_a_listed_column_that_no_model_has_causes_a_warning(caplog: pytest.LogCaptureFixture) -> None:
-    with override_settings(RAFTSQLITE_HTTP_CREDENTIALS=["Auth_User.Email", "auth.User.email", "auth_user.mail"]):
-        hidden_columns()
-    assert [each.args for each in caplog.records] == [("auth.User.email",), ("auth_user.mail",)]
+@pytest.mark.parametrize("name", ["shop.apikey", "Shops.api_key", "auth.User.email", "auth_user.mail"])
+def test_a_listed_column_that_exists_nowhere_keeps_clients_out(
+    client: Client, node_config: NodeConfig, tmp_path: Path, name: str
+) -> None:
+    client.execute("CREATE TABLE shop(name, api_key)", "INSERT INTO shop VALUES('Ulm', 's3cret')")
+    with override_settings(RAFTSQLITE_HTTP_CREDENTIALS=["Auth_User.Email", name]):
+        reports = permitted(node_config, tmp_path, "query", "backup")
+        for answer in (reports.post("/db/query", "SELECT * FROM shop"), reports.ask("GET", "/db/backup")):
+            assert (answer.status, f"lists {name!r}".encode() in answer.body) == (400, True)
+        assert client.rows("SELECT api_key FROM shop") == [["s3cret"]]
 
 
 def test_the_table_of_a_projects_own_user_model_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
