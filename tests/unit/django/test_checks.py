@@ -276,9 +276,18 @@ SESSIONS = "django.contrib.sessions.middleware.SessionMiddleware"
 
 
 @pytest.mark.parametrize(
-    ("middleware", "found"), [([OURS, SESSIONS], []), ([SESSIONS], []), ([SESSIONS, OURS], ["raftsqlite.W018"])]
+    ("reads", "middleware", "found"),
+    [
+        ("local", [OURS, SESSIONS], []),
+        ("local", [SESSIONS], []),
+        ("local", [SESSIONS, OURS], ["raftsqlite.W018"]),
+        (None, [SESSIONS, OURS], []),
+    ],
 )
-def test_the_middleware_belongs_above_the_sessions(middleware: list[str], found: list[str]) -> None:
+def test_the_middleware_belongs_above_the_sessions_if_reads_may_be_stale(
+    monkeypatch: pytest.MonkeyPatch, reads: str | None, middleware: list[str], found: list[str]
+) -> None:
+    monkeypatch.setitem(connections.settings["default"]["OPTIONS"], "reads", reads)
     with override_settings(MIDDLEWARE=middleware, SESSION_ENGINE="django.contrib.sessions.backends.db"):
         assert ids(check_settings()) == found
 
