@@ -30,6 +30,7 @@ class DatabaseValidation(BaseDatabaseValidation):
         configuration = _configured(alias, settings_dict)
         if configuration is not None:
             found += node.of_backup_key(alias, configuration.node)
+            found += node.of_backup_storage(alias, configuration.node)
             readable = _is_readable(configuration)
             found += compatibility.of_database(self.connection) if readable else ()
             found += contrib.of_migrations(self.connection, configuration, readable=readable)
