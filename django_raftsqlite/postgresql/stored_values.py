@@ -20,6 +20,7 @@ from django.db import DataError, IntegrityError
 from django.db.backends.utils import strip_quotes
 from django.utils.dateparse import parse_date, parse_datetime, parse_time
 
+from ..common.properties import cached_property
 from ..gateway.connections import serializable
 from ..migrating.stored import read_table, without_parts
 from ..sqlite.text import folded, names, quoted
@@ -45,6 +46,9 @@ _PARSERS: dict[str, Any] = {
 _UNFIT = (DataError, ValueError, TypeError, ArithmeticError, RecursionError)
 _STRING_OR_EXPONENT = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|(?<![\d.])([\d.]+e\+\d{2,3})\b')
 _VIRTUAL_TABLES = "SELECT lower(name) FROM sqlite_schema WHERE sql LIKE 'CREATE VIRTUAL%'"
+_KEY_WITHOUT_ROWID = """
+SELECT c.name FROM pragma_table_list(?1) AS t, pragma_table_info(?1) AS c WHERE t.wr AND c.pk ORDER BY c.pk
+"""
 
 
 def key_sql(model: Any) -> str:
@@ -88,10 +92,10 @@ class Values:
             return
         for rows in self._batches(f"{self._column} NOT NULL AND ({self._is_doubtful()})"):
             changes = []
-            for rowid, key, old in rows:
+            for place, key, old in rows:
                 try:
                     if (new := self._stored_form(key, old)) != old:
-                        changes.append((rowid, key, old, new))
+                        changes.append((place, key, old, new))
                 except _UNFIT as error:
                     self._fault(key, error)
             if changes:
@@ -126,15 +130,24 @@ class Values:
         return "true"
 
     def _batches(self, condition: str) -> Iterator[list[Any]]:
-        # The plus sign keeps the driver from converting the value.
-        query = (
-            f"SELECT _rowid_, {key_sql(self.field.model)}, +{self._column} FROM {self._table} NOT INDEXED "
-            f"WHERE _rowid_ > ? AND ({condition}) ORDER BY _rowid_ LIMIT {ROWS_PER_WRITE}"
-        )
-        last = float("-inf")
-        while rows := self._editor.look_up(query, last):
-            yield rows
-            last = rows[-1][0]
+        """Yield lists of rows, each with its place in the table, its name in messages, and its value."""
+        place, slots = ", ".join(self._place), ", ".join("?" * len(self._place))
+        # The plus sign keeps the driver from converting a value.
+        selected = ", ".join([key_sql(self.field.model), *(f"+{each}" for each in (self._column, *self._place))])
+        after, last = "true", []
+        while rows := self._editor.look_up(
+            f"SELECT {selected} FROM {self._table} NOT INDEXED "
+            f"WHERE {after} AND ({condition}) ORDER BY {place} LIMIT {ROWS_PER_WRITE}",
+            *last,
+        ):
+            yield [(own, key, value) for key, value, *own in rows]
+            after, last = f"({place}) > ({slots})", rows[-1][2:]
+
+    @cached_property
+    def _place(self) -> list[str]:
+        """The columns in whose order the table stores its rows."""
+        keys = self._editor.look_up(_KEY_WITHOUT_ROWID, strip_quotes(self.field.model._meta.db_table))
+        return [quoted(name) for (name,) in keys] or ["_rowid_"]
 
     def _read(self, stored: Any, compatibility: str) -> Any:
         if self._kind != "numeric":
@@ -202,14 +215,15 @@ class Values:
         virtual = {name for (name,) in editor.look_up(_VIRTUAL_TABLES)}
         parts = [part for part in read_table(editor, table).parts if not part.is_ours]
         triggers = [part for part in parts if (part.kind, part.table) == ("trigger", folded(table))]
-        update = f"UPDATE {self._table} SET {self._column} = %s WHERE _rowid_ = %s AND {self._column} = %s"
+        condition = " AND ".join(f"{each} = %s" for each in (*self._place, self._column))
+        update = f"UPDATE {self._table} SET {self._column} = %s WHERE {condition}"
         try:
             with (
                 serializable(self._connection),
                 without_parts(editor, [each for each in triggers if virtual.isdisjoint(names(each.sql))]),
                 self._connection.cursor() as cursor,
             ):
-                cursor.executemany(update, [(new, rowid, old) for rowid, _, old, new in changes])
+                cursor.executemany(update, [(new, *place, old) for place, _, old, new in changes])
             self.rewritten += len(changes)
         except (DataError, IntegrityError) as error:
             if len(changes) == 1:

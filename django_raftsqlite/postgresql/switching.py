@@ -27,8 +27,8 @@ from .marker import BEGIN_SWITCH, END_SWITCH, MARK, UNMARK, look_up, stored_comp
 from .plain_sqlite import SCHEMA, Need, try_schema
 from .stored_values import NAMED_ROWS, Values, about_rows, key_sql
 
-_COLUMNS = "SELECT lower(c.name), t.wr FROM pragma_table_list(?1) t, pragma_table_info(?1) c WHERE t.type = 'table'"
-"""Each writable column of a table, and whether the table lacks rowids."""
+_COLUMNS = "SELECT lower(c.name) FROM pragma_table_list(?1) t, pragma_table_info(?1) c WHERE t.type = 'table'"
+"""The writable columns of a table."""
 
 
 def switch(connection: Any, inform: Callable[[str], None]) -> list[str]:
@@ -39,7 +39,7 @@ def switch(connection: Any, inform: Callable[[str], None]) -> list[str]:
         return faults
     former = stored_compatibility(connection) or connection.compatibility
     fields = [field for model in stored for field in model._meta.local_concrete_fields if field.db_type(connection)]
-    fields += _unmigrated_fields(connection, stored, inform)
+    fields += _unmigrated_fields(connection, stored)
     if former != connection.compatibility and stored_setup(connection) == former:
         if faults := _foreseen_faults(connection, stored, fields, former):
             return faults
@@ -75,15 +75,13 @@ def _foreseen_faults(connection: Any, stored: list[Any], fields: list[Any], form
     return [*faults, *(fault for model in stored for fault in Table(connection, model).faults(changing))]
 
 
-def _unmigrated_fields(connection: Any, stored: list[Any], inform: Callable[[str], None]) -> Iterator[Any]:
+def _unmigrated_fields(connection: Any, stored: list[Any]) -> Iterator[Any]:
     """Yield the fields of the other tables that have a model, such as an unmanaged one. Lookups read those too."""
     migrated = {folded(model._meta.db_table) for model in stored}
     for meta in (model._meta for model in apps.get_models() if not model._meta.proxy):
         table = strip_quotes(meta.db_table)
-        columns = dict(() if folded(table) in migrated else look_up(connection, _COLUMNS, table))
-        if any(columns.values()):
-            inform(f"{meta.label}: lookups may miss its rows until you save them, since its table is WITHOUT ROWID")
-        elif all(folded(str(field.column)) in columns for field in meta.pk_fields):
+        columns = set() if folded(table) in migrated else {name for (name,) in look_up(connection, _COLUMNS, table)}
+        if all(folded(str(field.column)) in columns for field in meta.pk_fields):
             yield from (field for field in meta.local_concrete_fields if folded(str(field.column)) in columns)
 
 

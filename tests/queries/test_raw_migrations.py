@@ -77,9 +77,7 @@ def test_both_follow_a_renamed_column_and_are_named(state: ProjectState, caplog:
 
 
 @pytest.mark.parametrize("indexed", [True, False])
-def test_a_removed_column_takes_an_index_but_no_trigger(
-    state: ProjectState, caplog: Any, indexed: bool
-) -> None:
+def test_a_removed_column_takes_an_index_but_no_trigger(state: ProjectState, caplog: Any, indexed: bool) -> None:
     state = applied(state, ops.AlterField("Row", "code", text(20, db_index=indexed)))
     with pytest.raises(NotSupportedError, match="the trigger audit needs it"):
         applied(state, ops.RemoveField("Row", "code"))

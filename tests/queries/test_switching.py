@@ -248,12 +248,17 @@ def test_the_rows_of_an_unmanaged_model_are_found_too_and_lose_no_places(site: C
 
 
 @once
-def test_an_unmanaged_table_that_cannot_be_rewritten_is_named(site: Club, monkeypatch: Any) -> None:
+def test_an_unmanaged_table_without_rowids_is_rewritten_too(site: Club, monkeypatch: Any) -> None:
     unmanage(site.receipts.model, monkeypatch)
+    monkeypatch.setattr(stored_values, "ROWS_PER_WRITE", 2)
     site.manage("migrate", "--run-syncdb")
-    site.execute("CREATE TABLE club_receipt (id integer PRIMARY KEY, data text) WITHOUT ROWID")
+    site.execute(
+        "CREATE TABLE club_receipt (id integer, part text, data text, PRIMARY KEY (part, id)) WITHOUT ROWID",
+        """INSERT INTO club_receipt SELECT value, '+', '{"bb": 1, "a": 2}' FROM json_each('[1, 2, 3]')""",
+    )
     site.restart(on=True)
-    assert "club.Receipt: lookups may miss its rows" in site.step()
+    site.step()
+    assert site.receipts.filter(data={"a": 2, "bb": 1}).count() == 3
 
 
 def test_a_new_database_needs_no_step(site: Club) -> None:
