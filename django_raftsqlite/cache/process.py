@@ -118,10 +118,17 @@ class ProcessCache:
         the marks, and their results come first.
         """
         self.store.prepare_write()
+        if not all(self.store.look(table.lookup, ()) for table in (ENTRIES, MARKS)):
+            self._create_tables()
         statements = [*(self.marks.raised() if marked else ()), *statements]
         answers = self.store.execute(statements)
-        if isinstance(answers[-1], Exception) and ENTRIES.is_missing(answers[-1]):  # it is new, or was restored
-            require_results(self.store.execute([*ENTRIES.statements, *MARKS.statements]))
+        if isinstance(answers[-1], Exception) and ENTRIES.is_missing(answers[-1]):  # a restore came between
+            self._create_tables()
             answers = self.store.execute(statements)
         self.marks.seen = object()
         return require_results(answers)
+
+    def _create_tables(self) -> None:
+        """Return once this node's file has the tables, without which it cannot send a write directly."""
+        self.store.await_current()
+        require_results(self.store.execute([*ENTRIES.statements, *MARKS.statements]))

@@ -6,6 +6,7 @@ import asyncio
 import os
 import shutil
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from functools import partial
@@ -26,7 +27,11 @@ from django.test import Client, override_settings
 from django.urls import path
 
 from django_raftsqlite import errors, exceptions
+from django_raftsqlite.cache.process import ProcessCache
+from django_raftsqlite.cache.statements import SET
+from django_raftsqlite.cache.store import NodeStore
 from django_raftsqlite.configuration import TEST, configure
+from django_raftsqlite.gateway import Freshness, Gateway
 from django_raftsqlite.gateway.batches import Sender
 from django_raftsqlite.node.registry import close_node, open_node
 from django_raftsqlite.validation import check_settings
@@ -269,6 +274,18 @@ def test_a_machine_that_lost_its_disk_swallows_neither_a_logout_nor_a_deletion(t
         assert keys() == [(":1:price",), (":1:ready",)]
         with closing(connection):
             assert connection.cursor().execute("PRAGMA foreign_keys").fetchall() == [(1,)]
+
+
+def test_machines_that_make_their_first_writes_together_all_succeed(tmp_path: Path) -> None:
+    with closing(InProcessMachines(tmp_path, 30.0)) as site:
+        stores = [NodeStore("cache", Gateway(node), Freshness("current")) for node in site.nodes]
+
+        def write(number: int) -> int:
+            statements = [(SET, ("", f"{number} {each}", None, 0, 0, 1)) for each in range(2)]
+            return len(ProcessCache("cache", stores[number]).write(statements, marked=False))
+
+        with ThreadPoolExecutor() as pool:
+            assert list(pool.map(write, range(3))) == [2, 2, 2]
 
 
 @pytest.mark.parametrize(
