@@ -25,6 +25,7 @@ from .consistency import AliasUsage, user_session
 from .gateway import Fence, Gateway, Result, batches, gateway, traits
 from .gateway.batches import OUTAGES, TOLD_EVERY, count_dropped
 from .gateway.connections import has_node, in_own_transaction, runs_first
+from .postgresql.agreement import check_queued, check_write
 from .retrying import check_statement, note_commit
 
 __all__ = [
@@ -87,6 +88,8 @@ def execute(
             node = _gateway(connection)
             if not all(traits(sql).dml for sql, _ in asked):  # the queue's own connections read the local file
                 node.catch_up(usage.freshness(), node.config.timeout if timeout is None else timeout)
+                for sql, _ in asked:
+                    check_write(connection, sql)  # a database's first table gives it its setup
             try:
                 converted = [driver_style(*each) for each in asked]
                 answers = node.batches.execute(converted, atomic=atomic, timeout=timeout, fences=connection._fences)
@@ -139,6 +142,9 @@ def _asked(connection: Any, statements: Sequence[Statement]) -> list[tuple[str, 
         if has_node(connection) and connection.connection is not None:
             for each in asked:
                 check_statement(connection.connection, *each)
+    if has_node(connection):
+        _gateway(connection)  # a test that must not use the database is told so first
+        check_queued(connection)
     return asked
 
 

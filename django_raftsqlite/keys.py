@@ -7,7 +7,7 @@
     services.get("search")
 
 They lie in one table, ``raftsqlite_keys``, which the first write creates. So they are read and written as rows of a
-model are: reads are local, a write returns when it is committed, ``atomic()`` and ``reads()`` count for them, and a
+model are: reads are current, a write returns when it is committed, ``atomic()`` and ``reads()`` count for them, and a
 backup has them.
 """
 
@@ -16,7 +16,6 @@ from __future__ import annotations
 import json
 import secrets
 import time
-import warnings
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import nullcontext, suppress
 from datetime import timedelta
@@ -309,8 +308,11 @@ def _name(key: str) -> str:
         raise TypeError(f"a key must be a str, not {key!r:.100}")
     if len(key.encode()) > LONGEST_KEY:
         raise DataError(f"a key can have at most {LONGEST_KEY} bytes, not {len(key.encode())}: {key[:50]!r}...")
-    if str(key) != key:  # earlier releases have stored such keys, so the name cannot change
-        warnings.warn(f"the key {key!r} is stored as {str(key)!r}. Pass str(key) or key.value", stacklevel=3)
+    if str(key) != key:
+        raise TypeError(
+            f"the key {key!r} is ambiguous: pass {str.__str__(key)!r} (key.value), or {str(key)!r} (str(key)), under "
+            "which releases before 0.11.0 stored it"
+        )
     return str(key)
 
 

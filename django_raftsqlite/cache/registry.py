@@ -12,7 +12,7 @@ from ..common.wording import listed
 from ..configuration import configure
 from ..configuration.purposes import is_routed_to
 from ..consistency import before_read
-from ..gateway import Registry, gateway
+from ..gateway import Registry, gateway, is_standalone_beside_cluster
 from ..gateway.connections import has_node, in_tests
 from .process import ProcessCache
 from .store import MemoryStore, NodeStore, TestDatabaseStore
@@ -45,6 +45,12 @@ def wrapper_of(alias: str) -> Any:
             f'CACHES: "LOCATION" of a GroupCache is {alias!r}, which has the site\'s tables, but a cache needs a '
             'database of its own. Add DATABASES["cache"] = {"ENGINE": "django_raftsqlite", "OPTIONS": {"follows": '
             '"default"}}, and set "LOCATION" to "cache". The cache and its sessions then start empty.'
+        )
+    if not in_tests() and is_standalone_beside_cluster(alias):
+        raise ImproperlyConfigured(
+            f"CACHES: the database {alias!r} is standalone, so each machine of the cluster would have its own cache "
+            f'and sessions. Set DATABASES["{alias}"] = {{"ENGINE": "django_raftsqlite", "OPTIONS": {{"follows": '
+            '"default"}}, and move its old file and .raft directory away on each machine.'
         )
     return found
 

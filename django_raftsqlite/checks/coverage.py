@@ -12,10 +12,9 @@ from django.db import DEFAULT_DB_ALIAS, connections
 
 from ..backups.ownership import owner_of
 from ..configuration import configure
-from ..configuration.following import followed_by
 from ..configuration.purposes import holds_cache, holds_files, only_caches
+from ..gateway import is_standalone_beside_cluster
 from ..node.api import NodeConfig
-from ..node.start.members_file import is_alone
 from ..status import aliases
 
 
@@ -34,11 +33,10 @@ def uncovered() -> Iterator[Gap]:
     for alias in aliases():
         with suppress(ImproperlyConfigured):  # the checks of DATABASES report this
             configs[alias] = configure(alias, connections.settings[alias]).node
-    site = configs.get(DEFAULT_DB_ALIAS)
     archived = [alias for alias, config in configs.items() if config.archive is not None]
     for alias, config in configs.items():
         serves = "uploaded files" if holds_files(alias) else "cache" if holds_cache(alias) else None
-        if serves and site is not None and not is_alone(site) and is_alone(config) and followed_by(alias) is None:
+        if serves and DEFAULT_DB_ALIAS in configs and is_standalone_beside_cluster(alias):
             yield Gap(
                 alias,
                 f"The database {alias} is standalone, so each machine has its own {serves}.",

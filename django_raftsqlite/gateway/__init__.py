@@ -27,7 +27,7 @@ from ..sqlite.replay.locks import MAX_LEASE_MS, MAX_NAME_LENGTH
 from ..sqlite.sql.classify import may_count
 from ..sqlite.tables import PREFIX
 from ..sqlite.text import traits
-from .access import NEWEST, Gateway, Position, Registry, gateway
+from .access import NEWEST, Gateway, Position, Registry, gateway, is_standalone_beside_cluster
 from .files import DatabaseFile
 from .tables import ENTRY_TIME, OwnTable, memory_database
 
@@ -60,6 +60,7 @@ __all__ = [
     "gateway",
     "installed_release",
     "is_outdated",
+    "is_standalone_beside_cluster",
     "may_count",
     "memory_database",
     "traits",

@@ -11,11 +11,12 @@ from pathlib import Path
 from typing import Any, Generic, NamedTuple, TypeVar
 
 import apsw
-from django.db import connections
+from django.db import DEFAULT_DB_ALIAS, connections
 
 from ..common.interruptions import Event
 from ..common.protocols import GROUPS_SINCE
-from ..configuration import TEST
+from ..configuration import TEST, configure
+from ..configuration.following import followed_by
 from ..dbapi.connection import Connection
 from ..dbapi.counting import OMITS_ROWS
 from ..dbapi.errors import borrowed, from_reader
@@ -26,13 +27,14 @@ from ..node import fences
 from ..node.api import NodeConfig
 from ..node.process import ProcessNode
 from ..node.registry import find_node, open_node
+from ..node.start.members_file import is_alone
 from ..node.status_types import NodeStatus
 from ..sqlite import forking
 from ..sqlite.determinism.connections import SQLiteConnection
 from ..sqlite.file.copying import copy_database
 from ..sqlite.tables import load_state, read_base, read_protocol
 from . import batches, locks
-from .connections import connected, in_tests, require_node
+from .connections import connected, has_node, in_tests, require_node
 from .files import DatabaseFile
 from .relay import Relay
 
@@ -61,6 +63,17 @@ def gateway(alias: str) -> Gateway:
     connection: Any = connections[alias]
     require_node(connection)
     return Gateway.open(connection.get_connection_params()["configuration"].node)
+
+
+def is_standalone_beside_cluster(alias: str) -> bool:
+    """Return whether each machine of the site's cluster has a database of its own under ``alias``.
+
+    This opens no node. Raise ImproperlyConfigured if the settings are invalid.
+    """
+    if followed_by(alias) is not None or not has_node(connections[DEFAULT_DB_ALIAS]):
+        return False
+    site, own = (configure(each, connections.settings[each]).node for each in (DEFAULT_DB_ALIAS, alias))
+    return is_alone(own) and not is_alone(site)
 
 
 @dataclass(frozen=True, slots=True)

@@ -99,18 +99,6 @@ def has_read(connection: Any) -> bool:
     return connection.connection is not None and bool(connection.connection.has_read)
 
 
-def snapshot(connection: Any) -> tuple[tuple[bytes, int], Callable[[], bool]] | None:
-    """Describe the snapshot of a transaction that has read but not written, or return None if there is none.
-
-    The result is ``((lineage, version), f)``, where ``f()`` returns whether the transaction has read more since.
-    """
-    transaction = None if connection.connection is None else connection.connection.transaction
-    if transaction is None or transaction.base is None or transaction.is_writing:
-        return None
-    before = transaction.reads
-    return transaction.base[:2], lambda: transaction.reads != before
-
-
 def snapshot_lineage(connection: Any) -> bytes | None:
     """Return the lineage that a transaction reads, if it has read but not written."""
     transaction = None if connection.connection is None else connection.connection.transaction

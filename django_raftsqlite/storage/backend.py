@@ -88,12 +88,18 @@ class GroupStorage(Storage):
         """The tables of the files, for this package's view and commands."""
         return Store(database_of(self.database), self.max_bytes, self.keep_deleted, self.reserve_bytes)
 
+    @property
+    def _shared_store(self) -> Store:
+        store = self.store
+        store.database.require_shared()
+        return store
+
     def _open(self, name: str, mode: str = "rb") -> GroupFile:
         name = clean_name(name)
         return GroupFile(name, mode, partial(self._stream, name))
 
     def _stream(self, name: str, kind: str) -> io.BufferedReader | Draft:
-        store = self.store
+        store = self._shared_store
         if kind == "r":
             return io.BufferedReader(Reader(store, self._entry(name)))
         store.database.catch_up()  # a new node has no file until then
@@ -118,7 +124,8 @@ class GroupStorage(Storage):
             with suppress(AttributeError, OSError):  # a pipe does not know its size
                 size = content.size or 0
         pieces = (piece.encode() if isinstance(piece, str) else piece for piece in content.chunks())
-        return self.store.save(clean_name(name), pieces, size=size, rename=None if self.allow_overwrite else rename)
+        store = self._shared_store
+        return store.save(clean_name(name), pieces, size=size, rename=None if self.allow_overwrite else rename)
 
     def is_name_available(self, name: str, max_length: int | None = None) -> bool:
         if self.allow_overwrite:
@@ -131,14 +138,14 @@ class GroupStorage(Storage):
     def delete(self, name: str) -> None:
         if not name:
             raise ValueError("The name must be given to delete().")
-        self.store.delete(clean_name(name))
+        self._shared_store.delete(clean_name(name))
 
     def exists(self, name: str) -> bool:
         name = clean_name(name)
         return not name or self.find(name) is not None or any(self.store.below(name, page=1))
 
     def listdir(self, path: str) -> tuple[list[str], list[str]]:
-        directory, store = clean_name(path), self.store
+        directory, store = clean_name(path), self._shared_store
         store.database.honor_read_level()
         return store.children(directory)
 
@@ -156,7 +163,7 @@ class GroupStorage(Storage):
 
     def find(self, name: str) -> Entry | None:
         """Return the stored file with this name, at the caller's read level."""
-        store = self.store
+        store = self._shared_store
         store.database.honor_read_level()
         return store.find(clean_name(name), ask_leader=store.database.may_lag())
 

@@ -15,9 +15,9 @@ from django.db import OperationalError, connections
 from ..common.clock import monotonic
 from ..configuration import configure
 from ..consistency import AliasUsage
-from ..gateway import NEWEST, Registry, from_reader, gateway, memory_database
+from ..gateway import NEWEST, Registry, from_reader, gateway, is_standalone_beside_cluster, memory_database
 from ..gateway.batches import Asked, require_results
-from ..gateway.connections import django_errors, has_node
+from ..gateway.connections import django_errors, has_node, in_tests
 
 COPIES = 4
 """A node writes each byte this often: to its log, to a temporary file, to the WAL and to the database."""
@@ -56,10 +56,21 @@ class NodeDatabase:
         self._usage = AliasUsage(alias, configure(alias, connections.settings[alias]).reads, self._node.config)
         self._reports: tuple[float, dict[str, _Disk]] = (0.0, {})
         self._admitted = 0
+        self._is_apart = not in_tests() and is_standalone_beside_cluster(alias)
 
     @property
     def closed(self) -> bool:
         return self._node.closed
+
+    def require_shared(self) -> None:
+        """Raise ImproperlyConfigured if each machine of the site has its own files."""
+        if self._is_apart:
+            raise ImproperlyConfigured(
+                f"STORAGES: the database {self._alias!r} is standalone, so each machine of the cluster would have "
+                "its own uploads. On each, run `manage.py raft files export DIR`, and move the database's file "
+                'and .raft directory away. Then set its OPTIONS to {"follows": "default", "port_offset": 200}, and '
+                "run `manage.py raft files import DIR` on each."
+            )
 
     def rows(self, sql: str, values: tuple[Any, ...]) -> list[Any]:
         with django_errors:
@@ -171,7 +182,7 @@ class MemoryDatabase:
     def catch_up(self) -> None:
         """Do nothing, since there is no other copy."""
 
-    honor_read_level = catch_up
+    honor_read_level = require_shared = catch_up
 
     def may_lag(self) -> bool:
         return False

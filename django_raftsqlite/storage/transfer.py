@@ -15,6 +15,7 @@ from django.core.exceptions import SuspiciousFileOperation
 
 from ..backups.progress import Progress
 from ..common.files import sync_descriptor
+from ..web.shared_folders import MARKS
 from .store import CHUNK, Entry, FileTooLarge, Store, clean_name
 
 _DIFFERS = "a different file has this name. Add --overwrite to replace it"
@@ -74,6 +75,8 @@ class Transfer:
     def _walk(self, path: Path, parents: tuple[tuple[int, int], ...]) -> Iterator[tuple[str, int]]:
         """Yield the name and size of each file. Links are followed, as FileSystemStorage follows them."""
         name = path.relative_to(self.directory).as_posix()
+        if name == MARKS:
+            return
         try:
             found = path.stat()
             identity = found.st_dev, found.st_ino

@@ -70,13 +70,14 @@ _COMMON = {
 @transaction.non_atomic_requests
 @require_safe
 def serve(
-    request: HttpRequest, name: str, *, public: Sequence[str], storage: str | Storage = "default", max_age: int = 3600
+    request: HttpRequest, name: str, *, public: Sequence[str], storage: str | Storage = "default", max_age: int = 0
 ) -> HttpResponseBase:
     """Send a file to anybody, if it is in a directory that ``public`` lists. The directory "" contains all files.
 
-    ``storage`` is a key of ``STORAGES``, and browsers may cache the file for ``max_age`` seconds. The nginx of ``raft
-    init`` caches the public files under ``/media/`` too. The view handles ``ETag``, ``If-Modified-Since``, ``HEAD``
-    and a single range, and streams under WSGI and ASGI. ``GZipMiddleware`` compresses only files of up to 256 KiB.
+    ``storage`` is a key of ``STORAGES``. Browsers and the nginx of ``raft init`` may keep the file for ``max_age``
+    seconds, even after it is deleted. By default they ask each time. The view handles ``ETag``,
+    ``If-Modified-Since``, ``HEAD`` and a single range, and streams under WSGI and ASGI. ``GZipMiddleware`` compresses
+    only files of up to 256 KiB.
 
     A file's type comes from its extension. Files are sent with ``nosniff`` and ``Content-Security-Policy: sandbox``.
     Audio and video also get ``allow-same-origin``, which Chrome needs. PDFs get no sandbox, because Safari could not

@@ -19,7 +19,9 @@ def add(verbs: Verbs) -> None:
 
 
 def run(context: Context) -> None:
-    locks = context.status()["locks"]
+    with context.attach() as node:
+        node.read_barrier(timeout=node.config.timeout)
+        locks = node.status()["locks"]
     context.write(json.dumps(locks, indent=2) if context.options["format"] == "json" else "\n".join(_lines(locks)))
 
 

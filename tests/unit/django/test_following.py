@@ -6,12 +6,16 @@ import json
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured
+from django.core.files.base import ContentFile
 from django.db import connections
 from django.test import override_settings
 
+from django_raftsqlite.cache import GroupCache
 from django_raftsqlite.checks.settings import wrong_offset
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.configuration.following import initial_members_of, with_followers
+from django_raftsqlite.node.registry import close_node
+from django_raftsqlite.storage import GroupStorage
 from django_raftsqlite.verdict import judge
 
 PEERS = ["127.0.0.1:7100", "127.0.0.2:7100", "127.0.0.3:7100"]
@@ -75,6 +79,21 @@ def test_the_verdict_names_a_standalone_cache_beside_a_cluster(project, tmp_path
         assert "each machine has its own cache" in finding.text
         databases["default"]["OPTIONS"] = {}
         assert judge({}).findings == {}
+
+
+def test_a_standalone_cache_or_storage_beside_a_cluster_is_refused(project, tmp_path, monkeypatch):
+    alone = {"ENGINE": "django_raftsqlite", "NAME": tmp_path / "alone.sqlite3"}
+    monkeypatch.setattr(connections, "settings", connections.configure_settings({**project(), "alone": alone}))
+    try:
+        with pytest.raises(ImproperlyConfigured, match="would have its own cache"):
+            GroupCache("alone", {}).get("a")
+        storage = GroupStorage(database="alone")
+        with pytest.raises(ImproperlyConfigured, match="its own uploads"):
+            storage.save("a", ContentFile("b"))
+        assert list(storage.store.below("")) == [], "raft files export can still read it"
+    finally:
+        close_node(alone["NAME"])
+        del connections["alone"]
 
 
 def test_a_machine_has_its_priority_and_zone_in_all_its_groups(project):

@@ -103,10 +103,10 @@ def test_a_member_of_an_enum_is_stored_as_its_value() -> None:
     assert space.get("a") == fast
 
 
-def test_a_member_of_an_enum_as_a_key_keeps_its_released_name_and_warns() -> None:
-    with pytest.warns(UserWarning, match="is stored as 'Mode.FAST'"):
+def test_a_member_of_an_enum_as_a_key_is_refused_with_both_of_its_names() -> None:
+    with pytest.raises(TypeError, match=r"pass 'fast' .* or 'Mode.FAST'"):
         space.set(Enum("Mode", {"FAST": "fast"}, type=str).FAST, 1)
-    assert space.get("Mode.FAST") == 1
+    assert space.get_many(["fast", "Mode.FAST"]) == {}
 
 
 @pytest.mark.parametrize(

@@ -632,7 +632,7 @@ def test_validators_and_head_save_the_transfer(video):
     head = get(method="head")
     assert (head.getvalue(), head["Content-Length"]) == (b"", str(len(DATA)))
     unchanged = get(if_none_match=head["ETag"])
-    assert (unchanged.status_code, unchanged["Cache-Control"]) == (304, "public, max-age=3600")
+    assert (unchanged.status_code, unchanged["Cache-Control"]) == (304, "public, max-age=0")
     assert get(if_modified_since=head["Last-Modified"]).status_code == 304
     assert get(range="bytes=1-2", if_range=head["ETag"]).status_code == 206
     assert get(range="bytes=1-2", if_range='"other"').status_code == 200
