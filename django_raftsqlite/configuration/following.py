@@ -198,6 +198,11 @@ class FirstGroup:
     def __str__(self) -> str:
         return f'OPTIONS["follows"] = "{self.alias}"'
 
+    @property
+    def peers(self) -> tuple[str, ...]:
+        """The follower's addresses on the machines in the first group's ``peers``."""
+        return tuple(shifted(peer, self.offset) for peer in self.config.peers)
+
     def look(self) -> Named:
         """Return whom to ask for admission, and whether they may found the group. Raises OperationalError."""
         return initial_members_of(hosted_status(self.config) or open_node(self.config).status(), self.offset)

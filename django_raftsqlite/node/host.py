@@ -74,9 +74,10 @@ from .start.adoption import ADOPTED, how_to_load
 from .start.agreement import REFERENCE, Agreement, cluster_name_fact
 from .start.clock_file import ClockFile
 from .start.facts import handshake_facts, sqlite_build
+from .start.gate import Gate
 from .start.lock import FolderLock
 from .start.members_file import is_alone
-from .start.startup import open_machine, raft_config, refuse_second_cluster
+from .start.startup import open_machine, raft_config
 from .status.busy import Busy
 from .status.delays import Delays
 from .status.report import Report
@@ -194,6 +195,7 @@ class HostedNode(Calls):
             applied_term=machine.state.applied_term,
             facts=self._facts() if raft.listens else None,
             name=str(config.name),
+            gate=Gate(config, self._note),
         )
         self._log_time = LogTime(lambda: machine.state.time)
         self._clock_file = ClockFile(config, self._log_time, driver)
@@ -339,8 +341,7 @@ class HostedNode(Calls):
         self._applier.start()
         try:
             self._driver.start()
-            refuse_second_cluster(self.config, self._driver.config, self.view.members)
-        except (OSError, ValueError, LogFault) as error:
+        except (OSError, ValueError, LogFault, OperationalError) as error:
             self.close()
             cure = f". {how_to_load(self.config)}" if isinstance(error, StateMismatch) else ""
             raise OperationalError(
@@ -498,7 +499,7 @@ class HostedNode(Calls):
         if members.index and members.index <= view.commit_index and members != self._noted:
             before, self._noted = self._noted, members
             self._measures.on_members(before, members)
-            members_file.write(self.config.folder, members, self.config.mode)
+            members_file.write(self.config, members, self._driver.member_id)
 
     def _facts(self) -> Facts:
         lasting = handshake_facts(self.config.registrars) | cluster_name_fact(self.config.group)

@@ -8,7 +8,7 @@ import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from math import inf
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import msgpack
 
@@ -19,8 +19,8 @@ from .config import RaftConfig, RaftView
 from .delivery import Delivery, Listener
 from .engine.consensus import payload_of
 from .engine.filter import ProtocolViolation
-from .member.admission import CLUSTER, UNLOGGED
-from .member.bootstrap import check_decision, check_members, note_unlogged
+from .member.admission import CLUSTER, REPLACES, UNLOGGED
+from .member.bootstrap import check_decision, note_unlogged, record_settings
 from .member.installation import REPLACED
 from .member.leases import ReadLease
 from .member.replica import Replica
@@ -46,6 +46,16 @@ shortest timer for messages that a leader delays in a burst of writes.
 """
 
 
+class Gate(Protocol):
+    """The decision whether a member may run with its log. Loop thread."""
+
+    def admit(self, log: RaftLog) -> frozenset[str]:
+        """Raise if the member may not start. Return the nodes that must ask to join before it may lead."""
+
+    def reason_to_yield(self, log: RaftLog, hello: Hello) -> str | None:
+        """Return why the member must stop for good if a member of a running cluster has dialled it with ``hello``."""
+
+
 class RaftDriver:
     """One running member of a cluster, from :meth:`start` to :meth:`stop`.
 
@@ -55,6 +65,7 @@ class RaftDriver:
     block: a leader whose loop stalls for an election timeout loses the leadership.
 
     ``listener`` receives the events. ``facts`` describe this node's environment to peers in each handshake.
+    ``gate`` decides whether the member may run.
 
     ``applied`` is the last index applied to the database file, or None if the file is unreliable. With None, the
     member starts halted: it delivers no entries until a snapshot is installed. The member also starts halted if the
@@ -75,7 +86,9 @@ class RaftDriver:
         applied_term: int | None = None,
         facts: Mapping[str, str] | None = None,
         name: str = "",
+        gate: Gate | None = None,
     ) -> None:
+        self._gate = gate
         self._listener = listener
         self.config = config
         self._applied = applied
@@ -113,8 +126,8 @@ class RaftDriver:
     def start(self) -> None:
         """Open the log and the port, and return once the loop runs.
 
-        Raises OSError (the port, a file or the TLS files are unusable), LogFault (the log is unusable) or ValueError
-        (the settings do not match the log). Nothing stays open after an error.
+        Raises OSError (the port, a file or the TLS files are unusable), LogFault (the log is unusable), ValueError
+        (a recovery is unfinished) or the gate's refusal. Nothing stays open after an error.
         """
         self._thread.start()
 
@@ -528,8 +541,11 @@ class RaftDriver:
         files.make_folder(config.log.parent, config.mode)
         self._log = log = RaftLog(config.log, mode=config.mode, durable=config.durable)
         log.synced = self._listener.on_sync
-        check_members(config, log)
+        awaited = frozenset() if self._gate is None else self._gate.admit(log)
+        record_settings(config, log)
         check_decision(log, self._applied)
+        if replaced := log.get_meta(REPLACES):
+            self._facts = Facts(self._facts, {REPLACES: replaced.hex})
         if config.listens:
             lower_switch_interval()
             self._transport = Transport(config, self._identity(log, frozenset(config.others), fresh=True), self)
@@ -540,6 +556,7 @@ class RaftDriver:
                 raise
             self.mismatch = str(mismatch)
             self._replica = self._make_replica(log, None)
+        self._replica.bootstrapping.awaited = awaited
         self._replica.read_lease.publish = self._listener.on_read_lease
         self._replica.holders.delayed = self._listener.on_commit_delayed
         self._use_flat_file(self._replica)
@@ -578,7 +595,29 @@ class RaftDriver:
             member=log.member_id,
             fresh=fresh,
             second_secret=config.second_secret,
+            yields_to=lambda hello: self._reason_to_yield(hello) is not None,
+            on_claim=lambda hello: self.loop.call_soon(self._yield_to, hello),
         )
+
+    def _reason_to_yield(self, hello: Hello) -> str | None:
+        replica = self._running
+        if self._gate is None or replica is None or replica.log.fault is not None or replica.admission.begins:
+            return None
+        # A node without entries dials the addresses in its settings. Only one with entries dials its members.
+        dials_members = committed(hello.facts.get(FACT, ""))[0] > 1 or REPLACES in hello.facts
+        has_members = bool(replica.members.index)
+        return self._gate.reason_to_yield(replica.log, hello) if dials_members and has_members else None
+
+    def _yield_to(self, hello: Hello) -> None:
+        """Leave this node's cluster for good, because an authenticated peer's cluster counts the node as a member."""
+
+        def leave(replica: Replica) -> None:
+            if (reason := self._reason_to_yield(hello)) is not None:
+                replica.admission.leave(reason)
+                replica.log.sync()
+                self._check_removal(replica)
+
+        self._handle(leave)
 
     def _differences(self, here: Hello, there: Hello) -> Iterator[Mismatch]:
         """Yield the differences in log history and environment between this member and an authenticated peer."""

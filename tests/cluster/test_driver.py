@@ -529,9 +529,6 @@ def test_the_log_knows_the_members_and_not_the_settings(tmp_path: Path) -> None:
         cluster.everywhere(b"y")
         assert {known.address for known in fewer.view.members} == {each.address for each in cluster.members}
         fewer.stop()
-        elsewhere = other_settings(member, address="127.0.0.1:1", peers=("127.0.0.1:1", *member.config.peers[1:]))
-        with pytest.raises(ValueError, match=f"belongs to the member {member.address}"):
-            elsewhere.start()
         same = other_settings(member, peers=tuple(reversed(member.config.peers)))
         cluster.members[0] = same
         same.start()

@@ -24,7 +24,7 @@ from django_raftsqlite.node.start import members_file as roster
 from django_raftsqlite.node.start.adoption import open_log
 from django_raftsqlite.node.start.recovery import plan_recovery, readdress
 from django_raftsqlite.node.start.startup import raft_config
-from django_raftsqlite.raft.member.bootstrap import check_members
+from django_raftsqlite.raft.member.bootstrap import record_settings
 from django_raftsqlite.verdict import findings_of
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, statement
 from tests.support.ports import free_ports
@@ -482,7 +482,7 @@ def test_a_newcomer_that_restarts_with_the_start_of_the_log_does_not_take_the_fi
         with open_log(config) as log:
             log.forget_members()
             log.found(first)
-            check_members(raft_config(config, 1, unlogged=0), log)
+            record_settings(raft_config(config, 1, unlogged=0), log)
             assert log.members.voters == first.voters
 
 

@@ -3,7 +3,10 @@
 - ``lock`` decides which process hosts the node.
 - ``greenlets`` detects gevent and eventlet, which prevent a process from hosting a node.
 - ``ownership`` explains permission errors on the node's files.
-- ``startup`` opens and checks the database file, and builds the Raft configuration.
+- ``table`` decides whether and how a node starts, and when it yields to another cluster.
+- ``situation`` finds the states that the table decides on, and ``refusals`` has its messages.
+- ``gate`` looks the situation up, for ``startup`` and for the Raft driver.
+- ``startup`` opens the database file as the table says, and builds the Raft configuration.
 - ``adoption`` lets a single-node cluster continue with a database file that was edited or replaced.
 - ``members_file`` stores the list of members in a file beside the log.
 - ``clock_file`` carries the log time over from one hosting process to the next.

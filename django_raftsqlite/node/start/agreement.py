@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 
 from ...common import files
+from ...raft.member.admission import REPLACES
 from ...raft.net.handshake import Hello, Mismatch
 from ...raft.net.history import FACT as HISTORY
 from ...sqlite.determinism.capabilities import LOCAL_TIME
@@ -108,7 +109,7 @@ def differences(here: Hello, there: Hello) -> Iterator[Mismatch]:
 
 def _of_others(here: Hello, there: Hello) -> Iterator[Mismatch]:
     covered = {*_OF_SQLITE, "mathematics", "local time", "uses"}
-    covered |= {STEMMER, HISTORY, REFERENCE, _CLUSTER_NAME, EXTENSIONS, READ_EXTENSIONS}
+    covered |= {STEMMER, HISTORY, REFERENCE, REPLACES, _CLUSTER_NAME, EXTENSIONS, READ_EXTENSIONS}
     if "local time" in here.facts and "local time" in there.facts:
         covered.add("tz")  # two names may denote the same time zone
     for name in sorted(_unequal(here.facts, there.facts) - covered):

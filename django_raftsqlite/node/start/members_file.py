@@ -10,7 +10,7 @@ from typing import Any
 
 from ...common import files
 from ...raft.members import Members
-from ..api import FollowedCluster, NodeConfig
+from ..api import NodeConfig
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -19,10 +19,15 @@ NAME = "members.json"
 
 @dataclass(frozen=True, slots=True)
 class Roster:
-    """The role of each member by address, as of the node's last run, and whether there ever were ``several``."""
+    """The role of each member by address, as of the node's last run.
+
+    ``several`` says whether there ever were several members, and ``was_sole_voter`` whether this disk ever was the
+    only voter.
+    """
 
     roles: dict[str, str]
     several: bool = False
+    was_sole_voter: bool = False
 
     @property
     def voters(self) -> frozenset[str]:
@@ -30,12 +35,18 @@ class Roster:
         return frozenset(address for address, role in self.roles.items() if role == "voter")
 
 
-def write(folder: Path, members: Members, mode: int) -> None:
+def write(config: NodeConfig, members: Members, member_id: bytes) -> None:
     """Store the members. The file is only a hint, so the write is not synced, and a failure is only logged."""
-    path, roles = folder / NAME, {member.address: member.role.value for member in members}
-    content = {"index": members.index, "members": roles, "several": had_several(folder)}
+    path, before = config.folder / NAME, read(config.folder) or Roster({})
+    is_sole_voter = [member.id for member in members if member.address in members.voters] == [member_id]
+    content = {
+        "index": members.index,
+        "members": {member.address: member.role.value for member in members},
+        "several": before.several,
+        "was_sole_voter": before.was_sole_voter or is_sole_voter,
+    }
     try:
-        files.put(path, json.dumps(content, indent=1) + "\n", durable=False, mode=mode)
+        files.put(path, json.dumps(content, indent=1) + "\n", durable=False, mode=config.mode)
     except OSError as error:
         logger.warning("%s could not be written: %s", path, error)
 
@@ -45,7 +56,7 @@ def read(folder: Path) -> Roster | None:
     try:
         content: Any = json.loads((folder / NAME).read_text())
         roles = {str(address): str(role) for address, role in content["members"].items()}
-        return Roster(roles, len(roles) > 1 or bool(content.get("several")))
+        return Roster(roles, len(roles) > 1 or bool(content.get("several")), bool(content.get("was_sole_voter")))
     except (OSError, ValueError, KeyError, AttributeError, TypeError):
         return None
 
@@ -53,18 +64,6 @@ def read(folder: Path) -> Roster | None:
 def had_several(folder: Path) -> bool:
     """Return whether the node is known to have had other members."""
     return (known := read(folder)) is not None and known.several
-
-
-def own_cluster(config: NodeConfig, members: Members) -> str | None:
-    """Return a message if the settings name other nodes, although this node has always been the only member."""
-    if members.by_address.keys() != {config.address} or isinstance(config.discovery, FollowedCluster):
-        return None  # the status compares a follower's members with those of the first cluster
-    if ({*config.peers, *config.join} <= {config.address} and not config.discovery) or had_several(config.folder):
-        return None
-    return (
-        f"{config.folder} holds a cluster of its own, and the other nodes that the settings name have not joined it. "
-        "If this machine is to join theirs, stop it, and move its database files and .raft directories away"
-    )
 
 
 def is_alone(config: NodeConfig) -> bool:

@@ -81,15 +81,14 @@ class Plan:
         start until the recovery is repeated.
         """
         config = self.config
-        with _stopped(config):
-            with open_log(config) as log:
-                if self.fails is not None:
-                    _decide(config, log, self.fails)
-                state = _state(config.name)
-                entry = encode_entry(Entry(state.time, (Item(ItemKind.LINEAGE, secrets.token_bytes(16)),)))
-                behind = decided(log, state.applied_index)
-                members = reset_to_single_voter(log, config.address, self.others, entry, behind=behind)
-            members_file.write(config.folder, members, config.mode)
+        with _stopped(config), open_log(config) as log:
+            if self.fails is not None:
+                _decide(config, log, self.fails)
+            state = _state(config.name)
+            entry = encode_entry(Entry(state.time, (Item(ItemKind.LINEAGE, secrets.token_bytes(16)),)))
+            behind = decided(log, state.applied_index)
+            members = reset_to_single_voter(log, config.address, self.others, entry, behind=behind)
+            members_file.write(config, members, log.member_id)
 
 
 def plan_recovery(
@@ -216,9 +215,9 @@ def readdress(config: NodeConfig, addresses: Mapping[str, str]) -> str:
         try:
             with open_log(config) as log:
                 members = known_at(log, addresses, config.address)
+                members_file.write(config, members, log.member_id)
         except ChangeRefused as refused:
             raise OperationalError(str(refused)) from refused
-        members_file.write(config.folder, members, config.mode)
     return f"{config.address} knows the members {', '.join(member.address for member in members)}"
 
 

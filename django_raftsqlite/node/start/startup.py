@@ -3,27 +3,31 @@
 from __future__ import annotations
 
 import logging
+import os
+import shutil
 from contextlib import closing, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
 import apsw
 
+from ...common import files
 from ...common.temporary import SCRATCH, remove_abandoned
+from ...common.unhooked import UnhookedConnection
 from ...exceptions import OperationalError
 from ...raft.config import LINGER_SECONDS, RaftConfig
-from ...raft.members import Members
-from ...raft.net.inquiry import who_answers
+from ...raft.member.bootstrap import leads_to_all
 from ...sqlite import forking, free_space
 from ...sqlite.determinism.connections import open_for_inspection
 from ...sqlite.errors import UNKNOWN_SYNTAX
 from ...sqlite.replay.machine import StateMachine
 from ...sqlite.tables import load_reference
-from ..api import Named, NodeConfig
+from ..api import NodeConfig
 from ..integrity.note import REPLACED, FileNote
 from . import adoption
 from .facts import sqlite_build
-from .members_file import is_alone, own_cluster
+from .gate import step_for, stored_log
+from .table import File, Step
 
 NOT_BY_COPY = (
     "To restore a backup in a cluster, keep it elsewhere and run `manage.py raft load FILE`. If the files of all "
@@ -42,61 +46,121 @@ def open_machine(
     the file, shows whether the file has changed since. ``has_log`` means that the caller has the file's Raft log
     open, so the file cannot be a copy that came without a log.
 
-    Raises OperationalError if the file has tables that did not come through the cluster's log, or if the cluster uses
-    a newer protocol than this version supports.
+    Raises OperationalError if :mod:`.table` refuses the start, or if the cluster uses a newer protocol than this
+    version supports.
     """
     remove_abandoned(config.folder, SCRATCH)
-    rebuilds = suspect is None and adoption.begins_from_log(config)
-    changed = suspect is None and not rebuilds and note.changed is not None
-    adopts = changed and adoption.is_alone(config)
-    if changed and not adopts:
-        suspect = f"{note.changed}. {NOT_BY_COPY}"
+    step = Step.RUN if suspect is not None or has_log else _first_step(config, note)
     aside = config.folder / f"replaced-{datetime.now(UTC):%Y%m%dT%H%M%S.%f}"
-    if rebuilds or note.left == REPLACED:
-        adoption.set_wal_aside(config, aside)
-    note.lost = note.known if rebuilds and not note.disputed else None
-    if not changed and suspect is None and config.name.exists():
+    is_kept = suspect is None and note.changed is None and note.known is not None
+    suspect = _prepare(config, note, step, aside) or suspect
+    if suspect is None and step is not Step.ADOPT and config.name.exists():
         note.begin()
-    machine, suspect = _open(config, suspect)
-    if machine.protocol > config.protocols[1]:
+    machine, damage = _open(config)
+    try:
+        _refuse_downgrade(config, machine)
+        if not has_log:
+            step = _step_for_content(config, machine, is_suspect=bool(suspect or damage)) or step
+            _carry_out(config, note, machine, step, aside)
+    except BaseException:
         machine.close()
+        raise
+    if machine.applied_index == 0 and not config.closed and not machine.holds_tables() and (damage or not is_kept):
+        note.set_new(True)
+    _warn_of_temporary_space(config)
+    return machine, damage or suspect
+
+
+def _first_step(config: NodeConfig, note: FileNote) -> Step:
+    """Decide on the file before it is opened. If it is as the node left it, the driver's gate decides."""
+    is_missing = not config.name.exists() or not config.name.stat().st_size
+    if not is_missing and note.changed is None and note.touched is None:
+        return Step.RUN
+    with stored_log(config) as log:
+        if is_missing and log is not None:
+            file = File.REBUILDABLE if leads_to_all(log) else File.GONE
+        else:
+            file = File.CHANGED if note.changed else File.TOUCHED if note.touched else File.KEPT
+        return step_for(config, log, file)
+
+
+def _prepare(config: NodeConfig, note: FileNote, step: Step, aside: Path) -> str | None:
+    """Do what must precede the opening of the file. Return why the file is suspect, or None."""
+    if step is Step.REBUILD:
+        logger.warning(
+            "node %s: %s is gone, and is rebuilt from the log in %s. To start over, delete both",
+            config.address,
+            config.name,
+            config.folder,
+        )
+        note.lost = None if note.disputed else note.known
+    if step is Step.REBUILD or note.left == REPLACED:
+        adoption.set_wal_aside(config, aside)
+    return f"{note.changed or f'{config.name.name} is gone'}. {NOT_BY_COPY}" if step is Step.DISTRUST else None
+
+
+def _refuse_downgrade(config: NodeConfig, machine: StateMachine) -> None:
+    if machine.protocol > config.protocols[1]:
         raise OperationalError(
             f"the cluster of {config.name} uses protocol {machine.protocol}, and this version of django-raftsqlite "
             f"speaks {config.protocols[1]} at most: it can no longer be downgraded. Install the newer version again"
         )
-    if machine.applied_index == 0 and machine.holds_tables() and not suspect and not adoption.is_alone(config):
-        machine.close()
+
+
+def _step_for_content(config: NodeConfig, machine: StateMachine, *, is_suspect: bool) -> Step | None:
+    """Decide on an open file whose content did not come from this node's log. Return None for any other."""
+    if machine.applied_index == 0:
+        if machine.holds_tables() and not is_suspect:
+            with stored_log(config) as log:
+                step_for(config, log, File.PLAIN)  # which runs as decided before, or is refused
+        return None
+    if config.closed and is_suspect:
+        return None
+    if not config.closed and (config.folder / "log.sqlite3").exists():
+        return None  # the driver compares the file with the log
+    with stored_log(config) as log:
+        return None if log is not None and log.last_index else step_for(config, log, File.COPY)
+
+
+def _carry_out(config: NodeConfig, note: FileNote, machine: StateMachine, step: Step, aside: Path) -> None:
+    match step:
+        case Step.ACCEPT:
+            adoption.accept(config, note, machine)
+        case Step.ADOPT:
+            adoption.adopt(config, note, machine, aside)
+        case Step.ADOPT_COPY:
+            adoption.adopt_copy(config, machine)
+            note.compared()
+        case Step.SET_ASIDE:
+            _keep_content(config, aside)
+
+
+def _keep_content(config: NodeConfig, aside: Path) -> None:
+    """Copy a file without a log into ``aside``. It may be a standalone node's, whose writes no member has."""
+    path = aside / config.name.name
+    try:
+        files.make_folder(aside, config.mode)
+        os.close(files.create(path, config.mode))
+        with (
+            closing(open_for_inspection(config.name)) as source,
+            closing(UnhookedConnection(str(path))) as copy,
+            copy.backup("main", source, "main") as backup,
+        ):
+            backup.step()
+        files.sync(aside)
+    except (OSError, apsw.Error) as error:
+        shutil.rmtree(aside, ignore_errors=True)
         raise OperationalError(
-            f"{config.name} holds tables that did not come through the log of this cluster, so the other nodes would "
-            "not have them. Move the file aside, start the cluster without it, and then run: manage.py raft load "
-            "FILE"
-        )
-    if suspect is None and not has_log and adoption.adopt_copy(config, machine):
-        note.compared()
-    elif adopts:
-        adoption.adopt(config, note, machine, aside)
-    elif note.touched is not None and adoption.is_alone(config):
-        adoption.accept(config, note, machine)
-    if machine.applied_index == 0 and not config.closed and not machine.holds_tables():
-        note.set_new(True)
-    _warn_of_temporary_space(config)
-    return machine, suspect
-
-
-def refuse_second_cluster(config: NodeConfig, raft: RaftConfig, members: Members) -> None:
-    """Raise ValueError if a node that has always been alone would serve beside the cluster that its settings name.
-
-    Call this once the node listens, so that two such nodes cannot miss each other.
-    """
-    if (problem := own_cluster(config, members)) is None:
-        return
-    named = {*config.peers, *config.join}
-    if config.discovery is not None:
-        with suppress(Exception):  # the status still has the problem
-            named |= found.addresses if isinstance(found := config.discovery.look(), Named) else found
-    if running := who_answers(raft, named - {config.address}):
-        raise ValueError(f"{min(running)} belongs to another cluster. {problem}")
-    logger.warning("node %s: %s", config.address, problem)
+            f"{config.name} has no Raft log, so the cluster's data would replace it, and it cannot be copied aside "
+            f"({error}). Free some space, or move the file away"
+        ) from error
+    logger.warning(
+        "node %s: %s has no Raft log, so the cluster's data will replace it. Its content is kept in %s: delete that "
+        "directory once you are sure",
+        config.address,
+        config.name,
+        aside,
+    )
 
 
 def _warn_of_temporary_space(config: NodeConfig) -> None:
@@ -111,7 +175,9 @@ def _warn_of_temporary_space(config: NodeConfig) -> None:
             )
 
 
-def _open(config: NodeConfig, suspect: str | None) -> tuple[StateMachine, str | None]:
+def _open(config: NodeConfig) -> tuple[StateMachine, str | None]:
+    """Open the file, or a new one in place of a damaged one. Return also what was damaged, or None."""
+
     def make() -> StateMachine:
         return StateMachine(
             config.name,
@@ -123,7 +189,7 @@ def _open(config: NodeConfig, suspect: str | None) -> tuple[StateMachine, str | 
         )
 
     try:
-        return make(), suspect
+        return make(), None
     except (apsw.CorruptError, apsw.NotADBError) as error:
         build = _reference_of(config.name) if UNKNOWN_SYNTAX in str(error) else ""
         if build not in {"", sqlite_build(config.registrars)}:
@@ -131,8 +197,8 @@ def _open(config: NodeConfig, suspect: str | None) -> tuple[StateMachine, str | 
                 f"SQLite {apsw.sqlite_lib_version()} cannot read {config.name} ({error}). Upgrade apsw on this "
                 f"member: the cluster uses SQLite {build}"
             ) from error
-        if is_alone(config):
-            raise
+        with stored_log(config) as log:
+            step_for(config, log, File.DAMAGED, str(error))  # which is set aside, or refused
         aside = _set_aside(config.name)
         return make(), f"SQLite could not use its database file, which has been moved to {aside}: {error}"
 

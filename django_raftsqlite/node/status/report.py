@@ -37,7 +37,6 @@ from ..messages.locks import Wait
 from ..messages.members import MemberReport, WriteLockReport
 from ..protocol import Protocol
 from ..start.agreement import Agreement
-from ..start.members_file import own_cluster
 from ..status_types import (
     ApplyingStatus,
     MemberStatus,
@@ -132,7 +131,7 @@ class Report:
             "critical_zones": critical_zones([m["zone"] for m in members if m["address"] in view.members.voters]),
             "priorities_paused": self.preference.paused,
             "waiting_to_join": view.waiting,
-            "problem": view.problem or own_cluster(self.config, view.members),
+            "problem": view.problem,
             "host": {"pid": os.getpid(), "reluctant": self.config.reluctant},
             "lease": self.at_work(),
             "write_lock": _write_lock_status([self._write_lock(), *turns], waits),

@@ -1,7 +1,7 @@
 """One member of a Raft cluster, without threads or sockets.
 
 - ``replica`` assembles the parts below into the object that the driver runs.
-- ``bootstrap`` checks a log against the settings, and rewrites the log's members while the node is stopped.
+- ``bootstrap`` records the settings in a log, and rewrites the log's members while the node is stopped.
 - ``bootstrapping`` has the conditions under which an initial member with an empty log may vote or stand for election.
 - ``admission`` tracks whether this node has been admitted to the cluster, or removed.
 - ``membership`` changes the cluster's configuration and handles the messages about membership.

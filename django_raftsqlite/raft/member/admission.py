@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import logging
+import secrets
 from collections.abc import Collection
 from typing import Any
 
@@ -16,6 +17,10 @@ from ..storage.log import RaftLog
 logger = logging.getLogger("django_raftsqlite.raft")
 
 CLUSTER = "cluster_id"
+FOUNDED_ALONE = "founded_alone"
+"""The metadata key for the id of the cluster that this node founded without any other founder."""
+REPLACES = "replaces"
+"""The metadata key, and the handshake's fact, for the id of the cluster that `raft recover` has replaced here."""
 UNLOGGED = "taken_over"
 """The metadata key for the index up to which the database has content that never passed through the log."""
 RENAMED = "renamed"
@@ -37,6 +42,19 @@ _REMOVED = "removed"
 def cluster_id(peers: Collection[str]) -> bytes:
     """Return the 16-byte id of the cluster whose initial members have the addresses ``peers``, in any order."""
     return hashlib.sha256("\n".join(sorted(peers)).encode()).digest()[:16]
+
+
+def name_cluster(log: RaftLog, founders: Collection[str]) -> None:
+    """Store the id of a new cluster. A sole founder takes a random one, which differs after the loss of its disk."""
+    cluster = cluster_id(founders) if len(founders) > 1 else secrets.token_bytes(16)
+    log.set_meta(CLUSTER, cluster)
+    if len(founders) == 1:
+        log.set_meta(FOUNDED_ALONE, cluster)
+
+
+def was_removed(log: RaftLog) -> bool:
+    """Return whether this node has left its cluster for good."""
+    return bool(log.get_meta(_REMOVED))
 
 
 def forget_admission(log: RaftLog) -> None:

@@ -1,4 +1,4 @@
-"""Checks of a member's log against the settings at startup, and changes to the log of a stopped node."""
+"""The preparation of a member's log at startup, and changes to the log of a stopped node."""
 
 from __future__ import annotations
 
@@ -10,46 +10,33 @@ from ..config import RaftConfig
 from ..engine.consensus import REGULAR
 from ..members import ChangeRefused, Member, Members, Role, check_address
 from ..storage.log import CONFIGURATION, RaftLog
-from .admission import ADDRESS, CLUSTER, RENAMED, UNLOGGED, cluster_id, forget_admission, is_joining
+from .admission import ADDRESS, CLUSTER, RENAMED, REPLACES, UNLOGGED, forget_admission, is_joining, name_cluster
 
 _DECIDED = "decided"
 """The metadata key for the index of the entry in which `raft recover` forces a request to fail."""
 
 
-def check_members(config: RaftConfig, log: RaftLog) -> None:
-    """Check at startup that the settings agree with the members in the log. Raise ValueError if they do not.
+def is_sole_member(log: RaftLog) -> bool:
+    """Return whether the log's owner is the only member, under whatever address."""
+    # The start of a newcomer's log, or the end of a removed member's, may list only another node.
+    return [member.id for member in log.members] in ([log.member_id], [b""]) and not is_joining(log)
 
-    The log's members take precedence over the settings. The function also stores this member's address and, in an
-    initial member's new log, the cluster's id.
+
+def record_settings(config: RaftConfig, log: RaftLog) -> None:
+    """Store this member's address and, in an initial member's new log, the cluster's id.
+
+    The log's members take precedence over the settings.
     """
     stored = log.members
-    address = (log.get_meta(ADDRESS) or config.address.encode()).decode()
-    # The start of a newcomer's log, or the end of a removed member's, may list only another node.
-    is_sole = [member.id for member in stored] in ([log.member_id], [b""]) and not is_joining(log)
-    if is_sole and config.address not in stored:
+    if is_sole_member(log) and config.address not in stored:
         # The address of a sole member can change freely, since no other member has stored the old one.
         log.forget_addresses()
-        stored = replace(stored, all=tuple(replace(member, address=config.address) for member in stored))
-        log.found(stored)
+        log.found(replace(stored, all=tuple(replace(member, address=config.address) for member in stored)))
         log.set_meta(RENAMED, b"1")
-    elif address != config.address:
-        raise ValueError(
-            f"The log {config.log} belongs to the member {address}, not to {config.address}. Restore the old "
-            "address, or remove that member from the cluster, move the directory aside, and join with the new "
-            "address. If all members have new addresses, run `manage.py raft readdress`."
-        )
     log.set_meta(ADDRESS, config.address.encode())
     log.sync()
-    begins = log.last_index <= 1 and stored.bootstrapping and bool(stored.index)
-    if begins and not config.seeks and stored.voters != set(config.peers):
-        before, now = (", ".join(sorted(addresses)) for addresses in (stored.voters, config.peers))
-        raise ValueError(
-            f"The log {config.log} was created for a new cluster of {before}, which it has not heard from since, but "
-            f"the settings say {now}. Restore the old peers setting, or move the directory aside to start over."
-        )
     if log.get_meta(CLUSTER) is None and config.peers:
-        alone = config.peers == (config.address,)
-        log.set_meta(CLUSTER, secrets.token_bytes(16) if alone else cluster_id(config.peers))
+        name_cluster(log, config.peers)
         log.sync()
     note_unlogged(log, config.unlogged)
 
@@ -158,6 +145,7 @@ def reset_to_single_voter(
     log.setCurrentTerm(term, address)
     log.add(CONFIGURATION + members.encode(), log.last_index + 1, term)
     log.add(REGULAR + payload, log.last_index + 1, term)
+    log.set_meta(REPLACES, log.get_meta(CLUSTER) or b"")
     log.set_meta(CLUSTER, secrets.token_bytes(16))
     log.set_meta(ADDRESS, address.encode())  # the new cluster knows this member by no other address
     forget_admission(log)

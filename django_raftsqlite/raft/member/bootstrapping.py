@@ -24,6 +24,8 @@ class Bootstrapping:
         self._admission = admission
         self._log_ends: dict[str, tuple[int, int]] = {}
         self._began = clock.now()
+        self.awaited: frozenset[str] = frozenset()
+        """The nodes that must ask to join before this node, which has always been alone, may lead again."""
 
     @property
     def in_progress(self) -> bool:
@@ -62,9 +64,15 @@ class Bootstrapping:
     @property
     def may_stand(self) -> bool:
         """Whether the bootstrapping rules allow this member to stand for election now."""
+        if self.awaited:
+            return False
         if self._listens_first:
             return clock.now() >= self._began + self._config.founding_delay and not self.callers()
         return not self.missing()
+
+    def asked_to_join(self, peer: str) -> None:
+        """Record that ``peer`` belongs to no cluster, and wants to join."""
+        self.awaited -= {peer}
 
     def note_peer_log_end(self, peer: str, term: int, index: int) -> None:
         """Record the term and index of a peer's last log entry, as sent in the handshake, for :meth:`may_vote`."""

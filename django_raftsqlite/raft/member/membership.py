@@ -19,7 +19,7 @@ from ..engine.outbox import Outbox
 from ..engine.peers import Peers
 from ..members import ID_BYTES, ChangeRefused, Member, Members, Role, check_address
 from ..storage.log import RaftLog
-from .admission import CLUSTER, RENAMED, UNLOGGED, Admission, cluster_id
+from .admission import CLUSTER, RENAMED, UNLOGGED, Admission, name_cluster
 from .installation import Installation
 from .leadership_transfer import LeadershipTransfer
 from .roundtrips import RoundTrips
@@ -373,7 +373,7 @@ class Membership:
         if found and not admission.unrecognized and not log.members.index and not log.get_meta(CLUSTER):
             admission.problem = None
             initial_members = named | {self._address}
-            log.set_meta(CLUSTER, cluster_id(initial_members))
+            name_cluster(log, initial_members)
             self.raft.found(Members.initial_members(initial_members))
             log.sync()
             logger.info("This node is a founder of the cluster of %s", ", ".join(sorted(initial_members)))
@@ -389,6 +389,7 @@ class Membership:
         """Handle a message about membership (see ADMISSION), which may come from a node of another cluster."""
         match kind:
             case "join":
+                self.replica.bootstrapping.asked_to_join(peer)
                 self.outbox.send(peer, self._answer_join(peer, message))
             case "join_reply" if not self.admission.waiting:
                 if peer in self.peers.recognised and message["leader"] and self._certificates_only:

@@ -594,6 +594,13 @@ class Replica:
         if self.admission.waiting:
             unheard = None if self._peers.sessions else self._refusals(self.admission.contacts)
             return self.admission.problem or self.admission.search or unheard
+        if awaited := self.bootstrapping.awaited:
+            return (
+                f"{self.log.path.parent} holds a cluster of its own, which serves nothing until the other peers have "
+                f"asked to join it: {', '.join(sorted(awaited))}. To join their cluster instead, stop this machine, "
+                "and move its database files and .raft directories away. To serve this data now, or to use "
+                '`raft add`, remove "peers" from the settings until the others have joined'
+            )
         if callers := self.bootstrapping.callers():
             return (
                 f"this node is empty, but {min(callers)} lists it as a member, so it does not start a new "

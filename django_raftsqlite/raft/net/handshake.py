@@ -16,6 +16,10 @@ the key is public and the TLS certificate is the proof. With neither, no peer is
 Without a secret, only the members that a node knows get a session. A former member of the cluster learns of the
 removal from the refusal (``not_member``). None of the former member's claims are trusted.
 
+A node may have to yield to a cluster that counts it as a member (:attr:`Identity.yields_to`). That cluster would
+refuse its hello before any proof. So the node answers as one that has no cluster yet, checks the dialer's proof, and
+then refuses the session.
+
 While one secret is being replaced by another, a member has two. The dialer proves both (``also`` is the second
 proof), and the acceptor accepts either and answers with the same one. So two members can connect if they share a
 secret.
@@ -33,7 +37,8 @@ import hmac
 import ipaddress
 import secrets
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 import msgpack
@@ -181,6 +186,8 @@ class Identity:
         (:class:`Hello`) once the other side has authenticated, and returns the differences.
     ``excluded_at``
         Returns the index of the current configuration if that is committed and lacks the given address, or else 0.
+    ``yields_to``, ``on_claim``
+        Whether a dialer with this hello would end this node's service, and the call that does so after its proof.
     ``tls``
         Whether each peer also needs a certificate.
     ``secret``, ``second_secret``
@@ -202,6 +209,8 @@ class Identity:
     second_secret: str | None = field(default=None, repr=False)
     compare: Callable[[Hello, Hello], Iterable[Mismatch]] = lambda _here, _there: ()
     excluded_at: Callable[[str], int] = lambda _address: 0
+    yields_to: Callable[[Hello], bool] = lambda _hello: False
+    on_claim: Callable[[Hello], object] = lambda _hello: None
 
     def __post_init__(self) -> None:
         if not self.secret and not self.tls:
@@ -274,10 +283,14 @@ class Hello:
     @classmethod
     def parse(cls, message: dict[str, Any], identity: Identity) -> Hello:
         """Parse a peer's first message. Raise HandshakeError if it is malformed or no protocol version is shared."""
-        if message.get("magic") != MAGIC:
-            raise HandshakeError("it does not speak this protocol")
-        protocols = _protocols(message.get("protocols"))
+        protocols = _protocols(message)
         _check_protocols(_short(message.get("from")), protocols, repr(identity.address), identity.protocols)
+        return cls.read(message)
+
+    @classmethod
+    def read(cls, message: dict[str, Any]) -> Hello:
+        """Parse a peer's first message, whatever versions it names. Raise HandshakeError if it is malformed."""
+        protocols = _protocols(message)
         cluster, nonce, facts = message.get("cluster"), message.get("nonce"), message.get("facts")
         member, fresh = message.get("member"), message.get("fresh")
         texts = [message.get(key) for key in ("from", "to", "package")]
@@ -316,6 +329,7 @@ class Handshake:
         self._certificate = certificate
         self._mine: Hello | None = None
         self._theirs: Hello | None = None
+        self._hears_claim = False
         self.peer: str | None = None
         self.warnings: tuple[str, ...] = ()
 
@@ -355,6 +369,10 @@ class Handshake:
         """Handle one message, and return the reply to send, if any. Raises HandshakeError."""
         if isinstance(message.get("refused"), str):
             raise self._refusal(message)
+        if self._theirs is None and (claim := self._claim_in(message)) is not None:
+            self._theirs, self._hears_claim = claim, True
+            self._mine = replace(self._identity.hello(claim.source), fresh=True, protocols=claim.protocols)
+            return self._mine.wire()
         if self._theirs is None:
             self._theirs = Hello.parse(message, self._identity)
             self._check(self._theirs)
@@ -367,10 +385,25 @@ class Handshake:
         key = self._key_of(message)
         if key is None:
             raise HandshakeError("its secret is not this cluster's secret", reply=True)
+        if self._hears_claim:
+            self._identity.on_claim(self._theirs)
+            raise HandshakeError(f"{self._identity.address} has another cluster's data, and stops now", reply=True)
         _check_release(self._theirs)
         self._compare_facts(self._theirs)
         self.peer = self._theirs.source
         return None if self._dial is not None else {"proof": self._proof("acceptor", key)}
+
+    def _claim_in(self, message: dict[str, Any]) -> Hello | None:
+        """Return the dialer's hello if this node must yield to the dialer's cluster once a proof follows."""
+        identity = self._identity
+        if self._dial is not None or identity.fresh:
+            return None
+        with suppress(HandshakeError):  # the ordinary checks report it
+            hello = Hello.read(message)
+            is_for_this_node = hello.source != hello.target == identity.address and not hello.fresh
+            if is_for_this_node and (not identity.tls or self._certifies(hello.source)) and identity.yields_to(hello):
+                return hello
+        return None
 
     def _refusal(self, message: dict[str, Any]) -> HandshakeError:
         """Return the exception to raise when the other side has refused this node.
@@ -482,8 +515,10 @@ def _check_release(hello: Hello) -> None:
         )
 
 
-def _protocols(value: object) -> tuple[int, int]:
-    match value:
+def _protocols(message: dict[str, Any]) -> tuple[int, int]:
+    if message.get("magic") != MAGIC:
+        raise HandshakeError("it does not speak this protocol")
+    match message.get("protocols"):
         case [int(oldest), int(newest)] if 0 < oldest <= newest < _NEWEST_CONCEIVABLE:
             return oldest, newest
     raise HandshakeError("it does not say which versions of the protocol it speaks", reply=True)

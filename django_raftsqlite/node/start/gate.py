@@ -1,0 +1,50 @@
+"""Looks a node's situation up in :mod:`.table`: before its file is opened, as its log is opened, and when dialled."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager, nullcontext
+
+from ...exceptions import OperationalError
+from ...raft.net.handshake import Hello
+from ...raft.storage.log import RaftLog
+from ..api import NodeConfig
+from ..integrity.note import FileNote
+from .adoption import open_log
+from .refusals import explain
+from .situation import log_state, named_peers, peers_state, settings_state
+from .table import File, Refusal, Situation, Step, decide
+
+
+def stored_log(config: NodeConfig) -> AbstractContextManager[RaftLog | None]:
+    """Open the log of a node that does not run, or give None if it has none. Raises OperationalError."""
+    return open_log(config) if (config.folder / "log.sqlite3").exists() else nullcontext()
+
+
+def step_for(config: NodeConfig, log: RaftLog | None, file: File, detail: str = "") -> Step:
+    """Return how the node starts with this log and file. Raises OperationalError if it may not."""
+    situation = Situation(log_state(config, log), file, settings_state(config))
+    decision = decide(situation)
+    if isinstance(decision, Refusal):
+        raise OperationalError(explain(decision, situation, config, log, detail))
+    return decision
+
+
+class Gate:
+    """The driver's :class:`~django_raftsqlite.raft.driver.Gate`. The database file has been dealt with by then."""
+
+    def __init__(self, config: NodeConfig, note: FileNote) -> None:
+        self._config = config
+        self._note = note
+
+    def admit(self, log: RaftLog) -> frozenset[str]:
+        if step_for(self._config, log, File.KEPT) is not Step.AWAIT_PEERS:
+            return frozenset()
+        self._note.set_new(True)  # so that local reads wait for a leader too
+        return named_peers(self._config)
+
+    def reason_to_yield(self, log: RaftLog, hello: Hello) -> str | None:
+        config = self._config
+        peers = peers_state(config, log, hello)
+        situation = Situation(log_state(config, log), File.KEPT, settings_state(config), peers)
+        decision = decide(situation)
+        return explain(decision, situation, config, log, hello.source) if isinstance(decision, Refusal) else None

@@ -1,0 +1,80 @@
+"""The message of each refusal in :mod:`.table`: the cause, and what to type."""
+
+from __future__ import annotations
+
+import shlex
+
+from ...raft.member.admission import ADDRESS
+from ...raft.storage.log import RaftLog
+from ..api import NodeConfig
+from .adoption import how_to_load
+from .table import Refusal, Situation
+
+_TEXTS = {
+    Refusal.OWN_CLUSTER: (
+        "{folder} holds a cluster of its own, but the settings name other machines. Its data stays in {name}. To "
+        "join their cluster, {move_aside}. To let them join this one instead, remove "
+        '"join" and "peers" from this machine\'s settings until they have joined'
+    ),
+    Refusal.CLAIMED: (
+        "{detail} counts {address} as a member of a cluster whose data this machine does not have. What this machine "
+        'has stored stays in {name}. To join that cluster, {move_aside}, and write OPTIONS["join"] = ["{detail}"] '
+        'instead of "peers". To keep this data instead, stop that cluster for good, and run `manage.py raft recover '
+        "--members {address}`"
+    ),
+    Refusal.LOG_LOST: (
+        "{folder} belongs to a member of a cluster, but its log is gone, and the settings would start a new cluster. "
+        'To rejoin, write OPTIONS["join"] = [the address of a member] instead of "peers". To start over, {move_aside}'
+    ),
+    Refusal.OTHER_ADDRESS: (
+        "The log in {folder} belongs to the member {owner}, not to {address}. Restore the old address, or remove "
+        "that member from the cluster, move the directory aside, and join with the new address. If all members have "
+        "new addresses, run `manage.py raft readdress`."
+    ),
+    Refusal.OTHER_FOUNDERS: (
+        "The log in {folder} was created for a new cluster of {founders}, which it has not heard from since, but the "
+        "settings say {named}. Restore the old peers setting. To start over, {move_aside}"
+    ),
+    Refusal.FILE_GONE: (
+        "{name} is gone, and the log in {folder} is not enough to rebuild it. Put the file back, or a backup of it. "
+        "To start with an empty database, delete that directory as well: rm -r {folder}"
+    ),
+    Refusal.FILE_DAMAGED: (
+        "the node of {name} cannot be opened: {detail}. No other member has a copy, so {move_aside}, and run "
+        "`manage.py raft restore`"
+    ),
+    Refusal.FILE_WITHOUT_LOG: (
+        "{name} comes from a node whose Raft log is not in {folder}, so they do not belong together. {how_to_load}"
+    ),
+    Refusal.UNLOGGED_TABLES: (
+        "{name} holds tables that did not come through the log of this cluster, so the other nodes would not have "
+        "them. Move the file aside, start the cluster without it, and then run: manage.py raft load FILE"
+    ),
+    Refusal.UNLISTED: (
+        "{name} and {folder} are in a state from which no node starts ({situation}). Put back the files and settings "
+        "of its last run. Or {move_aside}, and join the cluster or run `manage.py raft restore`"
+    ),
+}
+
+
+def explain(refusal: Refusal, situation: Situation, config: NodeConfig, log: RaftLog | None, detail: str = "") -> str:
+    """Return the message of a refusal.
+
+    - ``situation`` is what was decided on.
+    - ``config`` and ``log`` are the node's.
+    - ``detail`` is the address of the peer that dialled, or SQLite's error.
+    """
+    name = config.name
+    return _TEXTS[refusal].format(
+        name=name,
+        folder=config.folder,
+        address=config.address,
+        named=", ".join(sorted((*config.peers, *config.join))),
+        owner="" if log is None else (log.get_meta(ADDRESS) or b"").decode(),
+        founders="" if log is None else ", ".join(sorted(log.members.voters)),
+        detail=detail,
+        situation=", ".join(map(str, situation)),
+        how_to_load=how_to_load(config),
+        move_aside=f"stop this machine's processes, run `mkdir aside && mv {shlex.quote(name.name)}* aside` in "
+        f"{name.parent}",
+    )
