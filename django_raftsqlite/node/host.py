@@ -33,6 +33,7 @@ from ..sqlite.replay.aborts import Abort
 from .api import NodeConfig
 from .apply.applier import Applier
 from .apply.attempts import Attempts
+from .apply.index_note import rebuild_if_needed
 from .apply.speculation import WriterArbiter
 from .apply.sqlite_move import SqliteMove
 from .apply.stuck import Stuck
@@ -167,6 +168,8 @@ class HostedNode(Calls):
         self._file_health = FileHealth(config, self, self._events)
         self._note = FileNote(config)
         machine, suspect = open_machine(config, self._note, self._file_health.mark.suspect)
+        build = sqlite_build(config.registrars)
+        rebuild_if_needed(config, machine, build, alone=is_alone(config), suspect=suspect is not None)
         self._measures, self._catching_up = Measures(config, self._events), CatchingUp()
         self._lease_queue = LeaseQueue(self, self._measures.metrics.lease_held.observe, config.lease_timeout)
         self._arbiter = WriterArbiter(SpeculativeConnection(config.name, config.registrars, durable=config.durable))
@@ -180,7 +183,7 @@ class HostedNode(Calls):
             reserve=self._reserve,
             metrics=self._measures.metrics,
             wal_limit=config.wal_limit,
-            build=sqlite_build(config.registrars),
+            build=build,
             halted=suspect is not None,
         )
         self._applied = applier.applied
@@ -315,6 +318,7 @@ class HostedNode(Calls):
             host=self,
         )
         reports.on_report = self._on_report
+        self._clock_file.on_known = reports.report_soon
         self._parts = [*filter(None, self._parts_in_order())]
         by_prefix = sorted(self._parts, key=lambda part: len(part.prefix or ""))  # the longest prefix wins
         self._receivers = {kind: p for p in by_prefix for kind in TYPES if p.prefix and kind.startswith(p.prefix)}
@@ -426,7 +430,7 @@ class HostedNode(Calls):
 
     def progress(self) -> MemberReport:
         report = self._report.progress()
-        report["log_time"] = self._log_time.now()
+        report.update(self._clock_file.progress())
         report["prepared"] = self._pacing.prepared
         report["read_wait"] = self._slow_reads.usual_wait()
         if self.view.role == "leader" and (waits := self._row_waits()):
@@ -492,6 +496,7 @@ class HostedNode(Calls):
         self._measures.on_view(view)
         self._serving.on_view(view)
         self._member_reports.on_view(view)
+        self._clock_file.learn(Tick(view, self._member_reports.recent()))
         self._leader_client.on_view(view)
 
     def _note_members(self, view: RaftView) -> None:

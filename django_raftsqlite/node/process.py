@@ -38,7 +38,7 @@ from .cluster.staleness import REFRESH_SHARE
 from .exactly_once import Origin, RequestSender
 from .messages.locks import ANY_TABLE, Access, LockAnswer, LockCall, Owner
 from .rows.renewals import Renewals
-from .start.clock_file import host_time
+from .start.clock_file import host_time, wait_for_log_time
 from .status_types import NodeStatus
 from .telemetry import tracing
 from .telemetry.clocks import LogTime, uptime
@@ -299,15 +299,15 @@ class ProcessNode:
     def log_time(self, *, writes: bool = False) -> int:
         """Return the current log time, which is approximately what `raftsqlite_time()` would return now.
 
-        After a restart of the machine, the node's log time lags behind the cluster's until another member reports. A
-        caller that is about to write avoids that lag with ``writes=True``. The process then first registers its
-        origin through the log, and the result is no earlier than that entry. Raises like :meth:`status`.
+        After a restart of the machine, this waits until the node has learned the cluster's time. With ``writes``, the
+        process first registers its origin through the log, and the result is no earlier than that entry. Raises like
+        :meth:`status`.
         """
         if writes:
             self.request_sender.need_origin(monotonic() + self.config.timeout)
         clock = self._log_time
         if clock is None:
-            begun = int(self.status()["log_time"])
+            begun = wait_for_log_time(self.config, self.status)
             clock = self._log_time = LogTime(lambda: max(begun, self._newest_time()))
         if (elapsed := uptime()) >= self._follow_at:
             self._follow_at = elapsed + FOLLOW_INTERVAL_MS
