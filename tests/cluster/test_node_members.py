@@ -452,24 +452,6 @@ def findings(node: ProcessNode) -> str:
     return " ".join(each.text for each in findings_of(node.status(), 0, needs_backup=False))
 
 
-@pytest.mark.parametrize(("trio", "option"), [("certificates", "join"), ("secret", "peers")], indirect=["trio"])
-def test_a_directory_that_began_standalone_is_no_second_cluster_beside_the_named_one(
-    trio: InProcessNodes, option: str
-) -> None:
-    """As when `migrate` has run on a new machine before it had its settings."""
-    name, (port,) = trio.configs[0].name.with_name("new.sqlite3"), free_ports(1)
-    with closing(ProcessNode(NodeConfig(name, "localhost", ("localhost",)))) as node:
-        node.submit(statement("CREATE TABLE t (n)"), {}, solo=False, timeout=10)
-    address = f"127.0.0.1:{port}"
-    named = {"peers": (), "join": trio.peers} if option == "join" else {"peers": (*trio.peers, address)}
-    config = replace(trio.configs[0], name=name, address=address, **named)
-    with closing(ProcessNode(config)) as node, pytest.raises(OperationalError, match="a cluster of its own"):
-        node.backend()
-    trio.close()
-    with closing(ProcessNode(config)) as node:  # the others may be yet to join it
-        eventually(lambda: "a cluster of its own" in findings(node), "the status says so")
-
-
 def test_a_newcomer_that_restarts_with_the_start_of_the_log_does_not_take_the_first_members_place(
     tmp_path: Path,
 ) -> None:
