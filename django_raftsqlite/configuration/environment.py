@@ -63,6 +63,11 @@ def read_environment(alias: str) -> Mapping[str, Any]:
 def _parse(variable: str, text: str) -> Mapping[str, Any]:
     example = f"""{variable}='{{"NAME": "/srv/node1/db.sqlite3", "OPTIONS": {{"node": "127.0.0.1:7101"}}}}'"""
     advice = f"Write an object such as {example}."
+    if not text.strip():
+        raise ImproperlyConfigured(
+            f"{variable} is not JSON, but empty. On a machine of deploy.sh, use the site's own command, such as "
+            f"shop-manage, which sets it. {advice}"
+        )
     try:
         value = json.loads(text)
     except ValueError as error:

@@ -10,6 +10,7 @@ import time
 import weakref
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from math import inf
 from typing import TypeVar
 
@@ -35,6 +36,7 @@ from .attach.server import AttachServer
 from .host import HostedNode
 from .integrity.suspect import SuspectMarker
 from .start import ownership
+from .start.gate import check_before_folder
 from .start.greenlets import who_replaced_threads
 from .start.lock import FolderLock
 from .start.members_file import is_alone
@@ -359,6 +361,9 @@ class Backends:
         return self.config.host and who_replaced_threads() is None
 
     def _no_host_error(self, problem: str) -> str:
+        with suppress(OSError):
+            if (marker := SuspectMarker(self.config.folder)).removed:
+                return f"no process hosts the node of {self.config.name}, which has left its cluster: {marker.reason}"
         holder = FolderLock(self.config.folder, 0).holder
         library, suspended = who_replaced_threads(), is_suspended(holder)
         if library is not None and not suspended:
@@ -384,6 +389,7 @@ class Backends:
                 'Mount the directory instead, as with `-v ./data:/app/data`, and let "NAME" be a file in it'
             )
         try:
+            check_before_folder(self.config)
             files.make_folder(folder, mode)
             files.hide_from_git(folder)
             return FolderLock(folder, mode)

@@ -53,3 +53,15 @@ def test_only_the_other_voters_must_be_healthy_for_a_restart(monkeypatch, stuck,
     monkeypatch.setattr("django_raftsqlite.management.deploy_steps.service.wait", lambda _, problem: problem())
     with pytest.raises(Failure, match=r"start or replace b\.") if is_refused else nullcontext():
         Service.require_majority_without_me(service)
+
+
+def test_a_machine_that_answers_after_an_election_counts_as_serving():
+    """A rollback then asks for a majority before it restarts the machine."""
+    machine = mock.MagicMock(_state=defaultdict(dict), _name="a site that is not installed")
+    machine._build_venv.return_value = Path("new"), versions("present")
+    machine._versions.return_value = versions("present")
+    service = machine._service
+    service.why_no_leader.return_value = None
+    service.why_no_answer.side_effect = lambda: None if service.why_no_leader.called else "503"
+    Machine.prepare(machine, "1", "an id")
+    machine._files.save.assert_any_call(served=True)

@@ -18,15 +18,17 @@ HOSTS = OLD, NEW = "old.example", "new.example"
 PROGRAMS = {
     "ssh": """shift 4; export HOST=${1#*@}
         exec sh -c "$(printf %s "$2" | sed "s,/var/lib/\\|/etc/,$ROOT/$HOST&,g")" """,
-    "rsync": f'mkdir -p "$ROOT/{NEW}/var/lib/shop-deploy/shared"',
-    "python3": 'shift 5; echo "$*" >>"$ROOT/calls"; echo same new',
+    "rsync": f'mkdir -p "$ROOT/{NEW}/var/lib/shop-deploy/shared" "$ROOT/{OLD}/var/lib/shop-deploy/shared"',
+    "python3": f'shift 5; echo "$*" >>"$ROOT/calls"; [ $HOST = {OLD} ] && echo same serving || echo same new',
     "systemctl": f"[ $HOST = {OLD} ]",
     "shop-manage": """echo "$*" >>"$ROOT/calls"; cat "$ROOT/status"
         case $* in *--wait*) rm -f "$ROOT/election" ;; esac; [ ! -e "$ROOT/election" ]""",
 }
 
 
-def add_machine(root: Path, *, role: str = "newcomer", release: str = "") -> list[str]:
+def add_machine(
+    root: Path, *, role: str = "newcomer", release: str = "", named: tuple[str, ...] = (NEW,)
+) -> list[str]:
     """Deploy to an empty machine that has that ``release``, and return its steps and the commands of the member."""
     texts = Plan("shop", None, HOSTS, "shop").files(Project("shop.settings", "shop.wsgi:application", False, ()))
     status = {"members": [{"address": f"{NEW}:7100", "role": role}, {"address": f"{OLD}:7100", "role": "leader"}]}
@@ -38,7 +40,7 @@ def add_machine(root: Path, *, role: str = "newcomer", release: str = "") -> lis
         (root / name).write_text(text)
         (root / name).chmod(0o755)
     environment = {"PATH": f"{root}/bin:{os.environ['PATH']}", "ROOT": str(root)}
-    subprocess.run(["sh", "./deploy.sh", NEW], cwd=root, env=environment, timeout=60, check=True)
+    subprocess.run(["sh", "./deploy.sh", *named], cwd=root, env=environment, timeout=60, check=True)
     return (root / "calls").read_text().splitlines()
 
 
@@ -55,3 +57,8 @@ def test_a_machine_is_added_after_an_election_that_is_under_way(tmp_path: Path) 
 def test_the_release_of_a_machine_without_a_node_outdates_no_member(tmp_path: Path) -> None:
     """It may have belonged to an earlier cluster, which has counted more deploys."""
     assert "prepare 3 same" in add_machine(tmp_path, release="57 other other")
+
+
+def test_a_sites_only_machine_admits_the_others_before_it_is_told_to_join_them(tmp_path: Path) -> None:
+    calls = add_machine(tmp_path, named=())
+    assert calls.index(f"raft add {NEW}:7100") < calls.index("update first") < calls.index("start member")

@@ -7,7 +7,7 @@ directories: ``project``, ``shared`` with the files for all machines, and ``own`
 - A machine records a digest of each installed file, and copies a file aside before changing it. That journal survives
   a crash, and the next deploy finishes or undoes it. The journals are closed only when all machines answer.
 - An ssh session holds a ``flock`` on each machine for as long as the script sends it a line every second.
-- ``founder.env`` has ``peers``, and is installed only when no machine has data. Every other deploy installs
+- ``founder.env`` has ``peers``, and is installed only until a site's first deploy has finished. Then comes
   ``member.env``, which has ``join``, so that a lost disk never starts a new cluster.
 - ``/etc/shop/release`` has the id of the machine's release, and the number and id of the last finished deploy. The id
   is a hash of the shipped files, the shared unit and the shared variables. The number rises when a deploy has

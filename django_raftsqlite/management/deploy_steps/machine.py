@@ -23,6 +23,7 @@ from .state import Disturbance
 from .variables import parse
 
 MIGRATE_TIMEOUT_SECONDS = 86400.0
+READY_SECONDS = 2.0
 REFERENCE_SINCE = 10  # as in common/protocols.py, which the steps cannot import
 OLDEST_MEMBER = 9
 """The newest protocol of 0.9.0. Later releases refuse the members of earlier ones."""
@@ -95,10 +96,12 @@ class Machine:
         if settings := self._accidents.staged_settings():
             self._accidents.check_settings(settings, self._state["settings"])
         keep = self._release.previous_static_files(self._state["settings"].get("static"))
-        self._files.save(new_settings=settings, keep=keep, served=self._service.why_no_answer() is None)
+        self._files.save(new_settings=settings, keep=keep)
         self._refuse_edits(self._files.changes(self._release.wanted()))
         self._accidents.check_secrets()
         running = works and self._service.is_active() and wait(10, self._service.why_no_leader) is None
+        # A web server is not ready during an election, nor for a moment after it.
+        self._files.save(served=wait(READY_SECONDS if running else 0, self._service.why_no_answer) is None)
         if running and old["sqlite"] != new["sqlite"] and self._service.protocol_in_use() < REFERENCE_SINCE:
             raise Failure(
                 f"the new requirements bring SQLite {new['sqlite']}, and members with {old['sqlite']} would refuse "
@@ -121,6 +124,8 @@ class Machine:
     def update(self, migrate: str) -> None:
         """Bring a running machine to the new release. It serves nothing while its code changes."""
         self._files.save(founder=False)
+        if (problem := wait(READY_SECONDS, self._why_it_could_not_start)) is not None:
+            raise Failure(problem)
         changes = self._files.changes(self._release.wanted())
         unfinished = {*map(Path, self._state["undo"])}
         # A running node refuses the processes of another version, and may have an unfinished deploy's variables.
@@ -175,13 +180,18 @@ class Machine:
         self._files.save(founder=role != "member")
         with self._or_roll_back():
             self._install(self._files.changes(self._release.wanted()))
+        # A deployed machine without this directory takes its disk for unmounted.
+        self._create_folder(f"/var/lib/{self._name}/db.sqlite3.raft")
 
     def commit(self, number: str, finished: str) -> None:
         """Close the journal, now that all machines work. A higher ``number`` stops those that missed the deploy."""
         state, marker = self._state, self._release.marker
         state |= {"number": int(number), "finished": finished}
+        has_founded = bool(state.get("founder")) and self._service.is_active()
+        if has_founded:
+            state["founder"] = False  # from now on, an empty disk joins
         previous, wanted = state["undo"].get(str(self._venv)), self._release.wanted()
-        self._files.apply({marker: wanted[marker]})
+        self._files.apply({path: wanted[path] for path in (marker, *[self._release.environment] * has_founded)})
         old, new = {*state["secrets"].values()}, {*self._release.secrets().values()}
         if old and old != new and not (STAGE / "run").is_dir():
             # The deploy.sh of 0.3.0 would revert these secrets unchecked. It stops if it cannot write this file.
@@ -239,6 +249,16 @@ class Machine:
             texts = {str(path): text_of(source / path.name) for path in (self._release.environment, self._unit)}
             self._files.save(texts={**texts, str(self._manage): found[1]})
 
+    def _why_it_could_not_start(self) -> str | None:
+        """Return a problem if this machine has always been alone, and the release tells it to join others."""
+        if '"join": [' not in self._release.variables().get("RAFTSQLITE_DEFAULT", ""):
+            return None
+        with suppress(ValueError):
+            known = json.loads(text_of(Path("/var/lib", self._name, "db.sqlite3.raft/members.json")))
+            if len(known["members"]) == 1 and not known.get("several"):
+                return "this is the site's only machine so far: deploy to the new machines first, or to all at once"
+        return None
+
     def _refuse_edits(self, changes: dict[Path, File | None]) -> None:
         if edited := [str(path) for path, file in changes.items() if self._files.is_edited(path, file)]:
             raise Failure(
@@ -288,15 +308,20 @@ class Machine:
 
     def _create_folders(self, *, first: bool) -> None:
         name, archive = self._name, self._plan["archive"]
-        owner = ["--directory", f"--owner={name}", f"--group={name}", "--mode=0700"]
         if archive is not None and not first and not Path(archive).is_dir():
             raise Failure(
                 f"{archive} is missing. Mount the directory for backups that all machines share. If it is new, "
-                f"create it there with: {shlex.join(['install', *owner, archive])}"
+                f"create it there with: {shlex.join(self._creating(archive))}"
             )
         for folder in (f"/var/lib/{name}", *self._plan["folders"]):
-            if not Path(folder).is_dir():
-                run("install", *owner, folder)
+            self._create_folder(folder)
+
+    def _create_folder(self, folder: str) -> None:
+        if not Path(folder).is_dir():
+            run(*self._creating(folder))
+
+    def _creating(self, folder: str) -> list[str]:
+        return ["install", "--directory", f"--owner={self._name}", f"--group={self._name}", "--mode=0700", folder]
 
     def _install(self, changes: dict[Path, File | None]) -> None:
         """Change the files, and check that the code loads."""

@@ -11,7 +11,7 @@ from ..api import NodeConfig
 from ..integrity.note import FileNote
 from .adoption import open_log
 from .refusals import explain
-from .situation import log_state, named_peers, peers_state, settings_state
+from .situation import is_unmounted, log_state, named_peers, peers_state, settings_state
 from .table import File, Refusal, Situation, Step, decide
 
 
@@ -27,6 +27,12 @@ def step_for(config: NodeConfig, log: RaftLog | None, file: File, detail: str = 
     if isinstance(decision, Refusal):
         raise OperationalError(explain(decision, situation, config, log, detail))
     return decision
+
+
+def check_before_folder(config: NodeConfig) -> None:
+    """Decide on a deployed machine without data, before a new folder hides that. Raises OperationalError."""
+    if is_unmounted(config):
+        step_for(config, None, File.KEPT)
 
 
 class Gate:

@@ -26,6 +26,11 @@ _TEXTS = {
         "{folder} belongs to a member of a cluster, but its log is gone, and the settings would start a new cluster. "
         'To rejoin, write OPTIONS["join"] = [the address of a member] instead of "peers". To start over, {move_aside}'
     ),
+    Refusal.NO_DATA: (
+        "this machine has been deployed, but {name.parent} holds no database. Mount the disk for the data. If it is "
+        "lost, run `sh machines/deploy.sh --no-migrate` in the project, and then `raft restore`. To begin with an "
+        "empty database, create the directory {folder} for the service's user"
+    ),
     Refusal.OTHER_ADDRESS: (
         "The log in {folder} belongs to the member {owner}, not to {address}. Restore the old address, or remove "
         "that member from the cluster, move the directory aside, and join with the new address. If all members have "

@@ -9,6 +9,7 @@ from ...raft.member.bootstrap import is_sole_member
 from ...raft.net.handshake import Hello
 from ...raft.storage.log import RaftLog
 from ..api import NodeConfig
+from ..telemetry.releases import installed_release
 from . import members_file
 from .table import Log, Peers, Settings
 
@@ -49,8 +50,18 @@ def _membership(config: NodeConfig, log: RaftLog) -> Log:
 
 
 def _without_members(config: NodeConfig) -> Log:
+    if is_unmounted(config):
+        return Log.UNMOUNTED
     known = members_file.read(config.folder)
     return Log.LOST if known is not None and len(known.roles) > 1 else Log.EMPTY
+
+
+def is_unmounted(config: NodeConfig) -> bool:
+    """Return whether a machine that has finished a deploy has no database at all."""
+    release = installed_release()
+    if release is None or not release["number"]:
+        return False
+    return not config.name.exists() and not any(config.name.parent.glob("*.raft"))
 
 
 def _awaits_other_founders(config: NodeConfig, log: RaftLog) -> bool:

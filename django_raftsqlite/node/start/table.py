@@ -18,6 +18,8 @@ class Log(Enum):
     """There is no log, or it names no cluster. The disk is new, or it was lost."""
     LOST = auto()
     """The same, but the folder still lists other members."""
+    UNMOUNTED = auto()
+    """A deploy has finished on this machine, but the directory for the data has no node's folder."""
     ALONE = auto()
     """The node is the only member, and there never was another."""
     LAST = auto()
@@ -116,6 +118,7 @@ class Refusal(Enum):
     OWN_CLUSTER = auto()
     CLAIMED = auto()
     LOG_LOST = auto()
+    NO_DATA = auto()
     OTHER_ADDRESS = auto()
     OTHER_FOUNDERS = auto()
     FILE_GONE = auto()
@@ -192,6 +195,8 @@ ROWS = (
     Row([Log.EMPTY], [File.COPY], [Settings.SOLE], _SILENT, Refusal.FILE_WITHOUT_LOG),
     Row([Log.LOST], _ANY_FILE, _NO_OTHERS, _SILENT, Refusal.LOG_LOST),
     *_one_of_several(_NO_LOG, _OTHERS),
+    Row([Log.UNMOUNTED], [File.KEPT], [Settings.SOLE], _SILENT, Refusal.NO_DATA),
+    Row([Log.UNMOUNTED], [File.KEPT], [Settings.STANDALONE, *_OTHERS], _SILENT, Step.RUN),
     *_only_copy(Log.ALONE, _STAYS_ALONE),
     Row([Log.ALONE], _INTACT, _GROWS, _SILENT, Step.AWAIT_PEERS),
     Row([Log.ALONE], [each for each in File if each not in _INTACT], _GROWS, _SILENT, Refusal.OWN_CLUSTER),

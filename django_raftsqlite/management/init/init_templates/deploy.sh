@@ -7,7 +7,7 @@ here=$(dirname "$0") stage=/var/lib/{{name}}-deploy run=$(date +%s).$$ user=${DE
 [ "$user" = root ] || sudo='sudo -n -H'
 ssh='ssh -o ConnectTimeout=20 -o ServerAliveInterval=15'
 all='{{hosts}}'
-hosts='' serving='' idle='' stopped='' new='' prepared='' changed='' flags='' others='' id='' number=0 finished=none migrate=first start=start
+hosts='' serving='' idle='' stopped='' new='' prepared='' changed='' flags='' others='' member='' id='' number=0 finished=none migrate=first start=start
 
 die() { echo "deploy.sh: $*" >&2; exit 1; }
 count() { echo $#; }
@@ -47,6 +47,22 @@ excluded() {
     find . -name site.json -exec grep -l '"digests"' {} + -o -name pyvenv.cfg -print | sed 's|/[^/]*$||'
     find . -name '*.pem' -type f -exec grep -l 'PRIVATE KEY-----' {} + || :
   } | sed -n 's/[[*?\\]/?/g; s|^\./|/|p'
+}
+
+# Adds the new machines to the cluster. Sets $member.
+admit() {
+  [ -n "$new" ] || return 0
+  for wait in '' --wait=10; do  # an election may be under way
+    for host in $all; do
+      if on "$host" {{name}}-manage raft status $wait --format=json >"$work/status.json" 2>/dev/null; then member=$host; break 2; fi
+    done
+  done
+  [ -n "$member" ] || die "there is no leader to admit$new. Start the other machines, or name none for a new site."
+  for host in $new; do
+    node="\"$(address "$host"):{{port}}\"" learner=''
+    if tr -d ' \n' <"$work/status.json" | grep -qF "$node,\"role\":\"learner\""; then learner=--learner; fi
+    on "$member" {{name}}-manage raft add "$node" $learner
+  done
 }
 
 finish() {
@@ -135,6 +151,8 @@ fi
 
 [ $start = start ] || [ -z "$idle$serving" ] || die "--no-start needs stopped machines, but the service runs on$idle$serving"
 [ "$(count $serving)/$(count $idle $others)" != 1/0 ] || echo "Only$serving serves, so the site will pause while its code changes."
+# A machine that has always been alone gets "join" now, with which it starts only as one of several members.
+[ "$(count $idle $serving)" != 1 ] || admit
 for host in $idle $serving; do
   [ -z "$changed" ] || settle
   changed="$host $changed"
@@ -143,21 +161,11 @@ for host in $idle $serving; do
 done
 
 # The other machines start together. If no machine has data, they found the cluster, which needs all of them.
-role=member member=''
+role=member
 if [ "$new" = " $all" ]; then
   role=first
-elif [ -n "$new" ]; then
-  for wait in '' --wait=10; do  # an election may be under way
-    for host in $all; do
-      if on "$host" {{name}}-manage raft status $wait --format=json >"$work/status.json" 2>/dev/null; then member=$host; break 2; fi
-    done
-  done
-  [ -n "$member" ] || die "there is no leader to admit$new. Start the other machines, or name none for a new site."
-  for host in $new; do
-    node="\"$(address "$host"):{{port}}\"" learner=''
-    if tr -d ' \n' <"$work/status.json" | grep -qF "$node,\"role\":\"learner\""; then learner=--learner; fi
-    on "$member" {{name}}-manage raft add "$node" $learner
-  done
+elif [ -z "$member" ]; then
+  admit
 fi
 for host in $stopped; do
   changed="$host $changed"
