@@ -1,6 +1,6 @@
 """``manage.py raft once`` runs a command on one machine of the cluster in each period.
 
-The machines' clocks may differ by a few seconds. A machine that has waited for a whole period exits with status 1. A
+The machines' clocks may differ by up to a period. A machine that has waited for a whole period exits with status 1. A
 failed command is started again only if ``raft once`` itself was told to stop. ``raft -v 2 once`` reports each step,
 and the table ``raftsqlite_run`` records each name's last run.
 """
@@ -126,13 +126,16 @@ def _run_if_due(context: Context) -> int:
         before, log_time = _latest_run(alias, name)
         attempt = 1
         if before is not None:
-            elapsed = before.elapsed(log_time - int(waited * 1000), time.time() - waited)
+            started = time.time() - waited
+            elapsed = before.elapsed(log_time - int(waited * 1000), started)
+            # Each cron follows its own clock, so a machine whose clock is behind comes late for the same run.
+            is_same_run = min(elapsed, abs(started - before.started)) < options["every"] / 2
             died = before.ended is None and before.attempt < options["attempts"]
-            if elapsed < options["every"] / 2 and not died:
+            if is_same_run and not died:
                 if verbose or before.ended is None:
                     tell(f"{name}: nothing to do: {_describe(before)}")
                 return 0
-            attempt = before.attempt + 1 if elapsed < options["every"] / 2 else 1
+            attempt = before.attempt + 1 if is_same_run else 1
             if elapsed > 1.75 * options["every"]:
                 tell(f"{name}: a run was missed: {_describe(before)}")
         this = Run(secrets.token_hex(8), attempt, socket.gethostname(), log_time, time.time(), None, None)

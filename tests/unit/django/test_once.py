@@ -146,6 +146,13 @@ def test_the_period_passes_also_while_there_is_no_group_and_whatever_a_clock_say
     assert nightly()[0] == 3
 
 
+def test_a_machine_whose_clock_is_behind_does_not_repeat_a_run(nightly: Callable[..., tuple[int, str]]) -> None:
+    """Its cron shows the same time of day, more than half a period later."""
+    nightly()
+    change("log_time = log_time - 50000000")
+    assert nightly()[0] == 1
+
+
 @pytest.mark.slow
 def test_a_run_that_was_missed_is_told(nightly: Callable[..., tuple[int, str]]) -> None:
     nightly()
