@@ -213,7 +213,7 @@ def test_a_damaged_backup_is_replaced_by_the_one_before_and_the_archive(site, ke
         path.write_bytes(path.read_bytes()[:100])
     assert site.raft(f"restore --to {moment} --yes").count("is damaged") == 2
     assert list(site("photos()")) == ["Anna", "Bert", "Cleo"]
-    assert "are missing" not in site.raft("restore --yes")
+    site.raft("restore --yes")
     assert list(site("photos()")) == ["Anna", "Bert"]
     assert "is damaged" in site.raft(f"restore {path} --yes", status=1), "a named backup has no substitute"
     assert "is damaged" in site.raft("drill", status=1)
@@ -222,7 +222,9 @@ def test_a_damaged_backup_is_replaced_by_the_one_before_and_the_archive(site, ke
     (alone / "log").mkdir()
     with RunningStore(kept.parent / "new", directory(kept.parent / "unused")) as new:
         assert "ends before the damaged" in new.raft(f"restore {alone} --into past/", status=1)
-    assert "are missing" in site.raft(f"restore {alone} --yes")
+    assert "To accept the loss" in site.raft(f"restore {alone} --yes", status=1)
+    assert list(site("photos()")) == ["Anna", "Bert"]
+    site.raft(f"restore {min(alone.glob('*.sqlite3'))} --yes")
     assert site("photos()") == {}
 
 

@@ -247,20 +247,19 @@ class States:
         return State(manifest, manifest.index, manifest.moment, what)
 
     def _replace_damaged(self, error: DamagedBackup, path: Path) -> State:
-        """Rebuild a damaged backup's state from an earlier backup and the archive, or else fetch the one before."""
+        """Rebuild a damaged backup's state from an earlier backup and the archive. Raises UnreachableTarget."""
         damaged = error.manifest
         earlier = self.backups[: self.backups.index(damaged)]
         if not earlier:
             raise error
-        warn = self.cluster.warn
-        warn(f"Warning: {error}. Going on from {earlier[-1].file}.")
         if (kept := self._kept()) and damaged.archive is not None and earlier[-1].archive == damaged.archive:
+            self.cluster.warn(f"Warning: {error}. Going on from {earlier[-1].file}.")
             with suppress(UnreachableTarget):
                 return self._replay(replace(kept, backups=earlier), Target(damaged.index), path, current=True)
-        warn(f"Warning: no archive leads to {damaged.file}, so the writes since {earlier[-1].time} are missing.")
-        for suffix in ("-wal", "-shm"):  # of the failed replay
-            Path(f"{path}{suffix}").unlink(missing_ok=True)
-        return self._fetch_backup(earlier[-1], path)
+        raise UnreachableTarget(
+            f"{error}, and no archive leads to its state. To accept the loss of the writes since {earlier[-1].time}, "
+            f"name the backup {earlier[-1].file}"
+        )
 
     def _replay(self, kept: Kept, target: Target, path: Path, *, current: bool) -> State:
         warn = self._warn if self.for_file else None
