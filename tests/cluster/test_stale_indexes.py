@@ -7,9 +7,14 @@ from dataclasses import replace
 import apsw
 import pytest
 
+from django_raftsqlite.backups.places import Folder
+from django_raftsqlite.backups.point_in_time import NEWEST, Kept, replay
+from django_raftsqlite.backups.taking import BackupFailed, take_backup
 from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.node import host
+from django_raftsqlite.node.api import ArchiveConfig
 from django_raftsqlite.node.apply import index_note
+from django_raftsqlite.node.registry import close_node
 from django_raftsqlite.sqlite.file.copying import Layout
 from django_raftsqlite.sqlite.replay import indexes
 from django_raftsqlite.sqlite.replay.restoring import UnfitFile, prepare
@@ -158,3 +163,40 @@ def test_a_member_rebuilds_the_copy_that_it_gets_from_a_member_with_another_sqli
         nodes.host(number).distrust("it is to take a copy")
         eventually(lambda: applier.guard.resyncs and nodes.host(number).suspect is None, "it has a copy")
         assert [check(node) for node in nodes.nodes] == [SOUND] * 3
+
+
+def back_up(config, place):
+    try:
+        return take_backup("default", config, place)
+    finally:
+        close_node(config.name)
+
+
+def test_no_backup_is_taken_that_a_restore_would_refuse(one, sqlite, tmp_path):
+    sqlite.factor = 10
+    for sql in (*SCHEMA, UNIQUE):
+        write(one.nodes[0], sql)
+    one.quiet()
+    sqlite.factor = 1
+    with pytest.raises(BackupFailed, match='"one_each" cannot be rebuilt'):
+        back_up(one.configs[0], Folder(tmp_path / "kept"))
+
+
+def test_the_archive_is_replayed_through_sound_indexes_on_a_backup_of_another_sqlite(tmp_path, sqlite):
+    sqlite.factor, place = 10, Folder(tmp_path / "kept")
+    archive = ArchiveConfig(lambda: place, 0.05, 10**6)
+    with cluster(tmp_path, 1, registrars=(sqlite.register,), archive=archive) as one:
+        for sql in SCHEMA:
+            write(one.nodes[0], sql)
+        one.quiet()
+        backup = back_up(one.configs[0], place)
+        one.close()
+        sqlite.factor = 1
+        index_note.forget(one.configs[0])
+        assert write(one.restart(0), "DELETE FROM t WHERE f(a) = 2").rowcount == 1
+        state = one.settle()
+        eventually(
+            lambda: (one.nodes[0].status()["archive"]["index"] or 0) >= state["applied_index"], "it is archived"
+        )
+        reached = replay(one.configs[0], Kept(place, [backup], place), NEWEST, tmp_path / "replayed")
+        assert reached.digest.startswith(state["digest"])

@@ -11,7 +11,7 @@ import pytest
 from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.start import adoption
-from tests.support.nodes import cluster, write
+from tests.support.nodes import cluster, read, write
 
 
 def test_readers_are_sent_to_the_new_file_only_when_the_old_wal_is_gone(tmp_path: Path) -> None:
@@ -37,3 +37,18 @@ def test_a_file_that_is_ahead_of_its_log_is_refused_with_the_command_to_type(tmp
         (tmp_path / "older").rename(folder)
         with pytest.raises(OperationalError, match=r"mv n0.sqlite3\* aside.*raft load .*/aside/n0.sqlite3"):
             one.restart(0)
+
+
+def test_a_file_that_is_put_back_revives_nothing_that_expires(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1) as one:
+        name = one.configs[0].name
+        write(one.nodes[0], "CREATE TABLE raftsqlite_keys AS SELECT NULL AS expires UNION SELECT 1000")
+        write(one.nodes[0], "CREATE TABLE raftsqlite_channels AS SELECT 1000 AS expires")
+        one.close()
+        shutil.copy(name, tmp_path / "saved")
+        write(one.restart(0), "CREATE TABLE later (a)")
+        rows = "SELECT * FROM raftsqlite_keys UNION ALL SELECT * FROM raftsqlite_channels"
+        assert len(read(one.nodes[0], rows)) == 3
+        one.close()
+        shutil.copy(tmp_path / "saved", name)
+        assert read(one.restart(0), rows) == [(None,)]
