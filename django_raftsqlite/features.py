@@ -38,12 +38,25 @@ class DatabaseFeatures(SQLiteDatabaseFeatures):
     # ORDER BY inside an aggregate's parentheses (SQLite 3.44)
     supports_aggregate_order_by_clause = True
 
+    # Django expects its SQL to compare dates with datetimes wrongly.
+    django_test_expected_failures: set[str] = set()
+
     @cached_property
     def django_test_skips(self) -> dict[str, set[str]]:  # type: ignore[override]
         skips = dict(super().django_test_skips)
         # Added by Django when the standard library's SQLite is older than 3.47.
         skips.pop("SQLite does not parse escaped double quotes in the JSON path notation", None)
         skips |= {
+            "The test expects that a cast loses the microseconds": {
+                "db_functions.comparison.test_cast.CastTests.test_cast_from_db_datetime_to_time",
+            },
+            "The test expects that SQLite takes any text for a number": {
+                "expressions.tests.IterableLookupInnerExpressionsTests."
+                "test_expressions_not_introduce_sql_injection_via_untrusted_string_inclusion",
+            },
+            "The test looks for GROUP BY 1, but a computed decimal is selected and grouped in two forms": {
+                "aggregation_regress.tests.AggregationTests.test_annotation_with_value",
+            },
             "The texts of errors in the settings are this backend's own": {
                 "backends.sqlite.tests.TestTransactionMode.test_invalid_transaction_mode",
             },

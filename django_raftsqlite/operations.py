@@ -5,15 +5,19 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Sequence
 from datetime import datetime
+from decimal import Decimal
 from functools import lru_cache
 from typing import Any
 
 from django.conf import settings
 from django.db.backends.sqlite3.operations import DatabaseOperations as SQLiteDatabaseOperations
+from django.db.models.constants import OnConflict
+from django.db.models.expressions import Col
 from django.utils.functional import cached_property
 from django.utils.timezone import get_current_timezone
 
 from .dbapi.types import adapt
+from .library_compilers import extend_to_libraries
 from .migrating.watches import EXISTS, POSITIONS
 from .postgresql.marker import look_up
 from .sqlite.entry import SQLiteValue
@@ -41,7 +45,19 @@ SELECT name FROM tables
 class DatabaseOperations(SQLiteDatabaseOperations):
     """The operations that differ from Django's, because of replication or APSW's version of SQLite."""
 
-    compiler_module = "django_raftsqlite.compiler"
+    compiler_module = "django_raftsqlite.lossless.compiler"
+
+    def __init__(self, connection: Any) -> None:
+        super().__init__(connection)
+        extend_to_libraries()
+
+    def insert_statement(self, on_conflict: Any = None) -> str:  # noqa: ARG002 - Django's signature
+        return "INSERT INTO"  # OR IGNORE would also drop the rows that break NOT NULL or CHECK
+
+    def on_conflict_suffix_sql(self, fields: Any, on_conflict: Any, update_fields: Any, unique_fields: Any) -> str:
+        if on_conflict == OnConflict.IGNORE:
+            return "ON CONFLICT DO NOTHING"
+        return super().on_conflict_suffix_sql(fields, on_conflict, update_fields, unique_fields)
 
     def for_update_sql(
         self, nowait: bool = False, skip_locked: bool = False, of: Sequence[Any] = (), no_key: bool = False
@@ -66,6 +82,18 @@ class DatabaseOperations(SQLiteDatabaseOperations):
         if type(value) is datetime and value.tzinfo is None and settings.USE_TZ:
             return datetime.combine(value, value.time(), self.connection.timezone or get_current_timezone())
         return super().convert_datetimefield_value(value, expression, connection)
+
+    def get_decimalfield_converter(self, expression: Any) -> Any:
+        """Return Django's converter, except that an integer keeps all its digits, and not only 15."""
+        djangos = super().get_decimalfield_converter(expression)  # type: ignore[misc]
+        places = expression.output_field.decimal_places if isinstance(expression, Col) else 0
+
+        def converter(value: Any, expression: Any, connection: Any) -> Any:
+            if type(value) is int:
+                return Decimal(f"{value}.{'0' * places}")
+            return djangos(value, expression, connection)
+
+        return converter
 
     @cached_property
     def _references_graph(self) -> Callable[[str], list[str]]:

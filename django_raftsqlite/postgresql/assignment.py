@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from decimal import Decimal
 from typing import Any
 
@@ -88,7 +88,7 @@ def assigned_expression(field: Any, expression: Any) -> Any:
 
     def write(node: Any, compiler: Any) -> Sql:
         if target.kind == "numeric":
-            return _as_decimal(node, compiler, column)
+            return as_decimal(node, compiler, column)
         if types.type_of(node) == types.UNKNOWN and target.kind in {"duration", "binary"}:
             return ordinary(node, compiler)
         sql = casts.convert(node, compiler, target)
@@ -112,7 +112,7 @@ def _parsed(text: str, column: Any) -> Any:
     return models.Value(duration)
 
 
-def _as_decimal(node: Any, compiler: Any, column: Any) -> Sql:
+def as_decimal(node: Any, compiler: Any, column: Any) -> Sql:
     size = [decimals.literal(each) for each in (column.max_digits, column.decimal_places)]
     value: Sql = ("{0}", [])
     is_write = isinstance(compiler.query, InsertQuery | UpdateQuery)  # a schema does not depend on the option
@@ -124,10 +124,10 @@ def _as_decimal(node: Any, compiler: Any, column: Any) -> Sql:
 
 
 class Assigning:
-    """A stand-in for a field in an UPDATE, through which each new value passes :func:`assigned`."""
+    """A stand-in for a field in an UPDATE, through which each new value passes a function like :func:`assigned`."""
 
-    def __init__(self, field: Any) -> None:
-        self._field = field
+    def __init__(self, field: Any, assign: Callable[[Any, Any, Any], Any]) -> None:
+        self._field, self._assign = field, assign
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("get_placeholder") and is_array(self._field):
@@ -144,7 +144,7 @@ class Assigning:
     def get_db_prep_save(self, value: Any, connection: Any) -> Any:
         """Prepare a value as the field does, and check the result."""
         value = wide_decimals.as_written(self._field, value)
-        return assigned(self._field, self._field.get_db_prep_save(value, connection=connection), connection)
+        return self._assign(self._field, self._field.get_db_prep_save(value, connection=connection), connection)
 
 
 def bound(params: Iterable[Any]) -> tuple[Any, ...]:
@@ -159,7 +159,12 @@ def _bound(value: Any) -> Any:
     elif isinstance(value, Decimal):
         return decimal_functions.to_sqlite(decimal_functions.checked(value))
     elif isinstance(value, float):
-        if math.isnan(value):
-            raise DataError("The float NaN is not supported, because SQLite would take it for NULL.")
+        refuse_nan(value)
         return value + 0.0  # psycopg writes -0.0 as a `numeric`, whose zero has no sign
     return value
+
+
+def refuse_nan(value: float) -> None:
+    """Raise DataError for the one float that SQLite cannot hold."""
+    if math.isnan(value):
+        raise DataError("The float NaN is not supported, because SQLite would take it for NULL.")

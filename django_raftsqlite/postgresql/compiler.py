@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from functools import cache, lru_cache, wraps
 from typing import Any
 
-from django.core.exceptions import EmptyResultSet, FullResultSet
 from django.db import ProgrammingError
-from django.db.models import DurationField, Max, Min, Value
+from django.db.models import DurationField, Max, Min
 from django.db.models.constants import OnConflict
-from django.db.models.expressions import Col, Ref
+from django.db.models.expressions import Col
 from django.db.models.fields.related_lookups import RelatedExact
 from django.db.models.lookups import Exact, IntegerFieldExact
 from django.db.models.sql import compiler as django_compiler
@@ -20,44 +15,34 @@ from django.db.models.sql.where import WhereNode
 
 from .. import compiler as plain_compiler
 from ..common.properties import cached_property
-from ..sqlite.text import has_keyword, masked
+from ..library_compilers import extend_to_libraries  # noqa: F401
 from . import distinct
-from .assignment import Assigning, assigned, bound
+from .assignment import assigned, bound
 from .collation.queries import SortingByKeys
 from .containers import is_array
-from .expressions import decimals, own_sql, quick_decimals, search, types
+from .expressions import own_sql, search, types
 from .expressions.by_value import GroupingByValue
 from .expressions.calls import djangos_field
-from .expressions.casts import coerced
 from .expressions.memo import memo, with_memo
-from .expressions.sql import fill, ordinary
+from .expressions.sql import fill
 from .expressions.wide_decimals import as_written
 from .grouping import GroupingByKeys, source_of_extremes
 from .index_terms import with_index_terms
 from .inverted.narrowing import Narrowing
 from .semi_joins import with_semi_joins
+from .shared_compilers import AggregatingExactly, KnowingForms, SelectingExactly, Updating
 from .shortcuts import Shortcut
 from .translations import Sql, is_customized, translations_of, writes_own_sql
 
 _EQUALITIES = frozenset((Exact, IntegerFieldExact, RelatedExact))
 
 
-class Translating(Narrowing, plain_compiler.WithinLimits):
+class Translating(KnowingForms, Narrowing, plain_compiler.WithinLimits):
     """The part that all compilers share."""
 
     query: Any
     connection: Any
     qualify: Any
-
-    @cached_property
-    def row_sets(self) -> list[Any]:
-        """The subqueries that stand for a set of rows, not for one value."""
-        return []
-
-    @property
-    def selects_exactly(self) -> bool:
-        """Whether the query selects computed decimals in their exact form; see :mod:`~.expressions.decimals`."""
-        return getattr(self.query, "selects_exactly", False)
 
     def compile(self, node: Any) -> Any:
         if type(node) is Col or _compares_scalars(node):
@@ -105,23 +90,12 @@ def _is_plain_equality(node: Any) -> bool:
     return type(node) in _EQUALITIES and type(node.rhs) is not bool
 
 
-@contextmanager
-def _selecting_exactly(*queries: Any) -> Iterator[None]:
-    # The SQL that others ask a query for, to build on it, must have numbers.
-    for query in queries:
-        query.selects_exactly = True
-    try:
-        yield
-    finally:
-        for query in queries:
-            query.selects_exactly = False
-
-
-class SQLCompiler(Translating, GroupingByValue, SortingByKeys, GroupingByKeys, plain_compiler.SQLCompiler):
+class SQLCompiler(
+    SelectingExactly, Translating, GroupingByValue, SortingByKeys, GroupingByKeys, plain_compiler.SQLCompiler
+):
     """The compiler of SELECT.
 
     - ``numbers_rows`` marks the inner query of ``distinct(*fields)``, which sets ``order_of_groups``.
-    - ``column_types`` has, for a union and its parts, the common type of each column whose parts differ.
     - ``needs_order`` is false for a part of a union whose order cannot matter.
     - ``is_sorted`` tells whether the SQL has an ORDER BY.
     - ``extremes_from`` is set if each MIN and MAX is a subquery, and holds the FROM and WHERE of those subqueries.
@@ -131,13 +105,6 @@ class SQLCompiler(Translating, GroupingByValue, SortingByKeys, GroupingByKeys, p
     order_of_groups = ""
     needs_order = is_sorted = True
     extremes_from: Sql | None = None
-    column_types: dict[int, types.Type] = {}
-
-    def execute_sql(self, *args: Any, **kwargs: Any) -> Any:
-        if not (self.query.annotations or self.query.combinator):
-            return super().execute_sql(*args, **kwargs)
-        with _selecting_exactly(self.query):
-            return super().execute_sql(*args, **kwargs)
 
     def as_sql(self, with_limits: bool = True, with_col_aliases: bool = False) -> Any:
         return self.cheapest(lambda: self._select(with_limits, with_col_aliases))
@@ -183,107 +150,29 @@ class SQLCompiler(Translating, GroupingByValue, SortingByKeys, GroupingByKeys, p
         self.query.distinct, self.query.distinct_fields = False, ()
         return [], [], []
 
-    def get_select(self, with_col_aliases: bool = False) -> Any:
-        select, *others = super().get_select(with_col_aliases)
-        if self.selects_exactly or self.column_types:
-            for place, (node, _, alias) in enumerate(select):
-                with suppress(EmptyResultSet, FullResultSet):
-                    if sql := with_memo(self._column, node, self.column_types.get(place)):
-                        select[place] = (node, sql, alias)
-        return select, *others
-
-    def _column(self, node: Any, common: types.Type | None) -> Any:
-        """Return the SQL of a selected column, or None if Django's is right."""
-        if common is not None and common.kind == "numeric":
-            return fill("{0} COLLATE pg1_decimal", decimals.exact_text(node, self))
-        if common is not None:
-            return ordinary(coerced(node, common), self)
-        if type(node) is Col or not (self.selects_exactly and decimals.is_computed(node)):
-            return None
-        if self.query.distinct and types.type_of(node).places is None:
-            return fill("{0} COLLATE pg1_decimal", decimals.exact_text(node, self))
-        if not Shortcut.EXPRESSIONS.is_on:
-            return decimals.exact(node, self)
-        is_final = not (self.query.distinct or self.query.subquery)
-        return (quick_decimals.for_result if is_final else quick_decimals.exact)(node, self)
-
-    def get_group_by(self, select: Any, order_by: Any) -> Any:
-        if self.selects_exactly and self.query.group_by is not None:
-            select = [self._grouped_as_number(*column) for column in select]
-        return super().get_group_by(select, order_by)
-
-    def _grouped_as_number(self, node: Any, sql: Sql, alias: str | None) -> tuple[Any, Sql, str | None]:
-        """Hide a computed decimal's alias, or Django would group by the position of the exact form."""
-        if not decimals.is_computed(node):
-            return node, sql, alias
-        named = () if self.query.group_by is True else self.query.group_by
-        if any(isinstance(each, Ref) and vars(each)["refs"] == alias for each in named):
-            node = Value(None)  # Django has this term, and would add the outer columns of a subquery
-        return node, sql, None
-
     def get_combinator_sql(self, combinator: str, all: bool) -> Any:
-        self._parts: list[Any] = []
         was_subquery, self.query.subquery = self.query.subquery, True  # then Django puts no parentheses around a part
         try:
-            found = super().get_combinator_sql(combinator, all)
-            if not self.column_types and (differing := self._differing_columns()):
-                self.column_types = differing
-                found = super().get_combinator_sql(combinator, all)
+            return super().get_combinator_sql(combinator, all)
         finally:
             self.query.subquery = was_subquery
-        return found
 
     def _get_combinator_part_sql(self, compiler: Any) -> Any:
-        compiler.column_types = self.column_types
         compiler.needs_order = self.selects_exactly or self.query.is_sliced or compiler.query.is_sliced
-        sql, params = super()._get_combinator_part_sql(compiler)  # type: ignore[misc]
-        self._parts += getattr(compiler, "_parts", [compiler.select])
+        sql, params = super()._get_combinator_part_sql(compiler)
         # Only in a subquery may a part have an order and a limit, and only outside of one may it be recursive.
         if sql.startswith("(SELECT") and not (compiler.is_sorted or compiler.query.is_sliced):
             return sql[1:-1], params
         return sql if sql.startswith("SELECT") else f"SELECT * FROM {sql}", params
 
-    def _differing_columns(self) -> dict[int, types.Type]:
-        found = {}
-        for place, column in enumerate(zip(*self._parts, strict=False)):
-            nodes = [node for node, _, _ in column]
-            each_type = {types.type_of(node) for node in nodes}
-            common = types.common_type(each_type)
-            if common.kind == "numeric":
-                if self.selects_exactly and (len(each_type) > 1 or any(map(decimals.is_computed, nodes))):
-                    found[place] = common
-            elif len(each_type) > 1 and common.kind in {"float", *types.MOMENTS}:
-                found[place] = common
-        return found
 
-    def get_converters(self, expressions: Any) -> Any:
-        converters = super().get_converters(expressions)
-        for place, common in self.column_types.items():
-            if place < len(expressions):
-                node = expressions[place]
-                converters[place] = (
-                    self.connection.ops.converters_of(common) + node.get_db_converters(self.connection),
-                    node,
-                )
-        return converters
-
-
-class SQLAggregateCompiler(Translating, django_compiler.SQLAggregateCompiler):
+class SQLAggregateCompiler(AggregatingExactly, Translating, django_compiler.SQLAggregateCompiler):
     """The compiler of an aggregate over a subquery."""
 
     def as_sql(self) -> Any:  # type: ignore[override]
-        inner = self.query.inner_query
-        with (
-            self.connection.wrap_database_errors,
-            _selecting_exactly(*([] if inner.combinator else [self.query, inner])),
-        ):
+        with self.connection.wrap_database_errors:
             sql, params = super().as_sql()
             return sql, bound(params)
-
-    def compile(self, node: Any) -> Any:
-        if any(node is each for each in self.query.annotation_select.values()) and decimals.is_computed(node):
-            return decimals.exact(node, self)
-        return super().compile(node)
 
 
 class _Writing(Translating):
@@ -327,35 +216,13 @@ class SQLInsertCompiler(_Writing, django_compiler.SQLInsertCompiler):
         return statements
 
 
-class SQLUpdateCompiler(_Writing, django_compiler.SQLUpdateCompiler):
+class SQLUpdateCompiler(Updating, _Writing, django_compiler.SQLUpdateCompiler):
     """The compiler of UPDATE."""
 
     def as_sql(self) -> Any:  # type: ignore[override]
-        values = self.query.values
-        self.query.values = [(Assigning(field), model, value) for field, model, value in values]
-        try:
-            with self.connection.wrap_database_errors:
-                sql, params = super().as_sql()
-                return self._reading_old_rows(sql), bound(params)
-        finally:
-            self.query.values = values
-
-    def _reading_old_rows(self, sql: str) -> str:
-        """Keep a subquery in SET from seeing the rows that the statement has already changed.
-
-        With a FROM clause, SQLite computes all new values before it changes the first row.
-        """
-        if not has_keyword(sql, "SELECT"):
-            return sql
-        depth, end = 0, len(sql)
-        for found in re.finditer(r"[()]| WHERE | RETURNING ", masked(sql)):
-            depth += {"(": 1, ")": -1}.get(found[0], 0)
-            if depth == 0 and len(found[0]) > 1:
-                end = found.start()
-                break
-        if not has_keyword(sql[:end], "SELECT"):
-            return sql
-        return f"{sql[:end]} FROM (SELECT 1){sql[end:]}"
+        with self.connection.wrap_database_errors:
+            sql, params = self.assigning_sql(super().as_sql, assigned)
+            return sql, bound(params)
 
 
 class SQLDeleteCompiler(_Writing, django_compiler.SQLDeleteCompiler):
@@ -365,33 +232,3 @@ class SQLDeleteCompiler(_Writing, django_compiler.SQLDeleteCompiler):
         with self.connection.wrap_database_errors:
             sql, params = super().as_sql()
             return sql, bound(params)
-
-
-@lru_cache(maxsize=256)
-def _translating(theirs: type) -> type:
-    """Return a compiler class in which our methods stand between a library's and Django's."""
-    classes = (SQLInsertCompiler, SQLUpdateCompiler, SQLDeleteCompiler, SQLAggregateCompiler, SQLCompiler)
-    ours = next(each for each in classes if issubclass(theirs, getattr(django_compiler, each.__name__)))
-    if issubclass(ours, theirs):
-        return ours
-    return type(theirs.__name__, (theirs, ours), {"__module__": theirs.__module__})
-
-
-@cache
-def extend_to_libraries() -> None:
-    """Make every compiler translate that is created for an alias with the setting. Others keep their class.
-
-    This is the one hook in Django's classes. A library such as django-tree-queries derives its compiler from
-    Django's, and never asks the backend for one.
-    """
-    original = django_compiler.SQLCompiler.__init__
-
-    @wraps(original)
-    def initialize(self: Any, *args: Any, **kwargs: Any) -> None:
-        original(self, *args, **kwargs)
-        operations = getattr(self.connection, "ops", None)  # some libraries pass no connection
-        has_setting = getattr(operations, "compiler_module", None) == __name__
-        if has_setting and not isinstance(self, Translating):
-            self.__class__ = _translating(self.__class__)
-
-    django_compiler.SQLCompiler.__init__ = initialize  # type: ignore[method-assign]

@@ -19,7 +19,6 @@ class DatabaseFeatures(PlainFeatures):
 
     can_distinct_on_fields = True
     greatest_least_ignores_nulls = True
-    django_test_expected_failures: set[str] = set()
     supports_json_field_contains = True
     has_native_json_field = True
     supports_aggregate_distinct_multiple_argument = True  # of StringAgg

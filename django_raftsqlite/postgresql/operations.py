@@ -6,12 +6,10 @@ import ipaddress
 import re
 from collections.abc import Callable
 from datetime import datetime
-from decimal import InvalidOperation
 from functools import partial
 from typing import Any
 
 from django.conf import settings
-from django.db import DataError
 from django.db.backends.base.operations import BaseDatabaseOperations
 from django.db.models import Avg, StdDev, Sum, Variance
 from django.db.models.constants import OnConflict
@@ -20,31 +18,11 @@ from django.utils import timezone
 
 from ..operations import DatabaseOperations as PlainOperations
 from .constraints import with_conflict_target
-from .containers import ContainerOperations, computed
-from .expressions import decimals, float4, quick_decimals, types
+from .containers import ContainerOperations
+from .converters import converters_of, read_computed, read_decimal
+from .expressions import decimals, float4, types
 from .expressions.casts import as_text
 from .expressions.sql import Rewritten, fill, is_condition, ordinary
-from .functions.decimals import from_sqlite
-
-
-def _decimal(places: int | None, value: Any, _expression: Any, _connection: Any) -> Any:
-    if value is None:
-        return None
-    found = computed(from_sqlite, value, places)
-    return found or found.copy_abs()  # zero has no sign
-
-
-def _computed(places: int | None, value: Any, expression: Any, connection: Any) -> Any:
-    if not isinstance(value, str):
-        return _decimal(places, value, expression, connection)
-    try:
-        return quick_decimals.finished(value)
-    except InvalidOperation:
-        raise DataError(f"invalid input syntax for type numeric: {value!r:.80}") from None
-
-
-def _timestamp(value: Any, _expression: Any, _connection: Any) -> Any:
-    return datetime.fromisoformat(value) if isinstance(value, str) else value
 
 
 def _as_stored_uuid(node: Any, compiler: Any) -> Any:
@@ -79,15 +57,12 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
             ipaddress.ip_address(value)  # raises the ValueError that the application gets with psycopg
         return super().adapt_ipaddressfield_value(value)
 
-    def insert_statement(self, on_conflict=None):  # noqa: ARG002 - Django's signature
-        return "INSERT INTO"  # OR IGNORE would also drop the rows that break NOT NULL or CHECK
-
     def on_conflict_suffix_sql(self, fields, on_conflict, update_fields, unique_fields):
-        if on_conflict == OnConflict.IGNORE:
-            return "ON CONFLICT DO NOTHING"
         columns = list(unique_fields)
         sql = super().on_conflict_suffix_sql(fields, on_conflict, update_fields, columns)
-        return with_conflict_target(sql, fields, columns, self.connection)
+        return (
+            sql if on_conflict == OnConflict.IGNORE else with_conflict_target(sql, fields, columns, self.connection)
+        )
 
     def last_executed_query(self, cursor, sql, params):
         if params is not None and not params:
@@ -126,20 +101,14 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
         if found == types.FLOAT and float4.is_real(expression):
             return [float4.from_real]
         if found.kind == "numeric" and decimals.is_computed(expression):
-            return [partial(_computed, found.places)]
+            return [partial(read_computed, found.places)]
         if found.kind in {*types.NUMBERS, *types.MOMENTS} and not is_condition(expression):
             return self.converters_of(found)
         return super().get_db_converters(expression)
 
     def converters_of(self, found: types.Type) -> list[Callable[..., Any]]:
         """Return the converters for a type of numbers or of moments."""
-        converter: Any = {
-            "numeric": partial(_decimal, found.places),
-            "date": self.convert_datefield_value,
-            "timestamp": _timestamp,
-            "datetime": self.convert_datetimefield_value,
-        }.get(found.kind)
-        return [converter] if converter else []
+        return converters_of(found, self)
 
     def get_decimalfield_converter(self, expression):
-        return partial(_decimal, types.type_of_field(expression.output_field).places)
+        return partial(read_decimal, types.type_of_field(expression.output_field).places)

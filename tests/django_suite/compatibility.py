@@ -11,9 +11,7 @@ FAILING = {
         aggregation.tests.AggregateAnnotationPruningTests.test_referenced_aggregate_annotation_kept
         aggregation.tests.AggregateAnnotationPruningTests.test_referenced_composed_subquery_requires_wrapping
         aggregation.tests.AggregateAnnotationPruningTests.test_referenced_subquery_requires_wrapping
-        aggregation_regress.tests.AggregationTests.test_annotation_with_value
         backends.base.test_base.DatabaseWrapperLoggingTests.test_commit_debug_log
-        backends.sqlite.tests.TestTransactionMode.test_default_transaction_mode
         backends.test_ddl_references.ExpressionsTests.test_rename_table_references_without_alias
         backends.test_ddl_references.ExpressionsTests.test_str
         expressions.tests.BasicExpressionsTests.test_aggregate_subquery_annotation
@@ -49,11 +47,9 @@ FAILING = {
     "the test expects SQLite's answer or error, where PostgreSQL has another": """
         aggregation.tests.AggregateTestCase.test_distinct_on_stringagg_sqlite_special_case
         datatypes.tests.DataTypesTestCase.test_error_on_timezone
-        db_functions.comparison.test_cast.CastTests.test_cast_from_db_datetime_to_time
         db_functions.datetime.test_extract_trunc.DateFunctionTests.test_extract_duration_without_native_duration_field
         db_functions.datetime.test_extract_trunc.DateFunctionWithTimeZoneTests.test_extract_duration_without_native_duration_field
         db_functions.math.test_round.RoundTests.test_unsupported_negative_precision
-        expressions.tests.IterableLookupInnerExpressionsTests.test_expressions_not_introduce_sql_injection_via_untrusted_string_inclusion
         timezones.tests.LegacyDatabaseTests.test_aware_datetime_unsupported
     """,
     "an unknown part of a time raises NotSupportedError, not ValueError": """

@@ -1,6 +1,7 @@
 """The translations of the expressions and lookups of ``django.db.models``. ``translations.ORDER`` lists them.
 
 - ``types`` finds the type that PostgreSQL gives an expression, ``memo`` remembers it, and ``sql`` composes SQL.
+- ``dialects`` has the rules that differ when the SQLite setup uses a translation.
 - ``decimals`` computes `numeric` exactly, and ``numbers`` checks integers and floats.
 - ``casts`` converts between types, also where the branches of an expression differ.
 - ``text`` and ``times`` hold the lookups and functions on those types, and ``now`` the present time.

@@ -40,7 +40,7 @@ def _constants_fit(node: Any, found: Type, field: Any) -> bool:
 
 
 @translates(*COMPARISONS)
-def _comparison(node: Any, compiler: Any) -> Sql | None:
+def converted_comparison(node: Any, compiler: Any) -> Sql | None:
     direct, ordered = node.rhs_is_direct_value(), isinstance(node, INEQUALITIES)
     if direct and type(node.lhs) is Col and not ordered:
         return None  # by far the most frequent case
@@ -110,7 +110,7 @@ def _note_set(node: Any, compiler: Any) -> None:
 
 
 @translates(Query, models.Subquery)
-def _scalar_subquery(node: Any, compiler: Any) -> Sql | None:
+def scalar_subquery(node: Any, compiler: Any) -> Sql | None:
     """Fail if a subquery that stands for one value has several rows. SQLite would take the first."""
     query = node if isinstance(node, Query) else node.query
     if query is not node and node.template != models.Subquery.template:

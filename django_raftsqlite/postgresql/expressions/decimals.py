@@ -23,8 +23,10 @@ from ...compiler import regrouped
 from ..functions.decimals import STORED_DIGITS, as_text, to_sqlite
 from ..translations import Sql, is_customized, translates
 from . import types
+from .dialects import dialect
 from .float4 import is_real
 from .memo import memoized
+from .rewriting import may_repeat
 from .sql import NO_COLLATION, Writer, argument, by_branch, call, fill, ordinary, over, refusal
 from .types import number_of, rule_for, type_of
 
@@ -33,7 +35,7 @@ _MAX_TERMS: Final = 8
 """A float's error stays below half a unit of the last place for this many digits, in up to this many operands."""
 
 OPERATORS: Final = {"+": "add", "-": "subtract", "*": "multiply", "/": "divide", "%%": "remainder", "^": "power"}
-_FUNCTIONS: Final[dict[type, str]] = {
+FUNCTIONS: Final[dict[type, str]] = {
     functions.Mod: "remainder",
     **{each: each.__name__.lower() for each in (functions.Abs, functions.Ceil, functions.Floor, functions.Sign)},
     **{each: each.__name__.lower() for each in (functions.Exp, functions.Ln, functions.Log, functions.Power)},
@@ -64,7 +66,18 @@ def exact(node: Any, compiler: Any) -> Sql:
         write: Writer = rule_for(EXACT_FORMS, node)
         return write(node, compiler)
     found, sql = type_of(node), ordinary(node, compiler)
-    return call("pg1_decimal", sql, literal(found.places)) if found.kind == "numeric" else sql
+    if found.kind != "numeric":
+        return sql
+    return call("pg1_decimal", as_read(node, sql, found.places), literal(found.places))
+
+
+def as_read(node: Any, sql: Sql, places: int | None) -> Sql:
+    """Return a stored number without the places that its field lacks, if the setup's rows may have such places."""
+    count = dialect.get().even_count
+    if count is None or places is None or places >= STORED_DIGITS or not may_repeat(node):
+        return sql
+    limit, rounded = f"1e{_SAFE_DIGITS - places}", count.format(f"{{0}} * 1e{places}")
+    return fill(f"iif({{0}} BETWEEN -{limit} AND {limit}, {rounded} / 1e{places}, {{0}})", sql)
 
 
 def literal(number: int | None) -> Sql:
@@ -77,8 +90,8 @@ def exact_text(node: Any, compiler: Any) -> Sql:
     return fill("CAST({0} AS TEXT)", exact(node, compiler))
 
 
-@translates(CombinedExpression, functions.Cast, models.Value, *_FUNCTIONS, *AGGREGATES)
-def _number(node: Any, compiler: Any) -> Sql | None:
+@translates(CombinedExpression, functions.Cast, models.Value, *FUNCTIONS, *AGGREGATES)
+def number(node: Any, compiler: Any) -> Sql | None:
     if (constant := number_of(node)) is not None:
         # A float stays one, because raw SQL around it may divide.
         return "%s", [float(constant) if isinstance(node.output_field, models.FloatField) else to_sqlite(constant)]
@@ -93,7 +106,7 @@ def _number(node: Any, compiler: Any) -> Sql | None:
 
 
 @translates(models.Window)
-def _window(node: Any, compiler: Any) -> Sql | None:
+def window(node: Any, compiler: Any) -> Sql | None:
     source = node.source_expression
     if isinstance(source, AGGREGATES) and is_computed(node):
         return call("pg1_number", exact(node, compiler))
@@ -103,7 +116,7 @@ def _window(node: Any, compiler: Any) -> Sql | None:
 
 
 @translates(Ref)
-def _reference(node: Any, compiler: Any) -> Sql | None:
+def reference_number(node: Any, compiler: Any) -> Sql | None:
     if refers_to_exact(node, compiler):
         return call("pg1_number", (compiler.connection.ops.quote_name(node.refs), []))
     return fill("({0} + 0)", ordinary(node.source, compiler)) if _lacks_number(node, compiler) else None
@@ -149,6 +162,7 @@ def _term(node: Any, compiler: Any) -> _Term | None:
         return _Term((f"({float(constant)!r})", []), (repr(size), []), size, found.places) if size < 1e18 else None
     if isinstance(node, Col) or (type(node) is Ref and not is_computed(node)):
         sql = ordinary(node, compiler)
+        sql = as_read(node, sql, found.places) if found.kind == "numeric" else sql
         return _Term(sql, fill("abs({0} + 0.0)", sql), column_bound(node, found.bits, found.places), found.places)
     if type(node) is functions.Round and not is_customized(node):
         return _round_term(_term(types.operands(node)[0], compiler), number_of(node.source_expressions[1]))
@@ -259,7 +273,10 @@ def _exact_choice(node: Any, compiler: Any) -> Sql:
         parts = [argument(each, compiler, exact_text) for each in node.source_expressions]
         if isinstance(node, functions.NullIf):
             return fill(NO_COLLATION, fill("nullif({0} COLLATE pg1_decimal, {1})", *parts))
-        return call("pg1_decimal_extreme", literal(isinstance(node, functions.Greatest)), *parts)
+        extreme = call("pg1_decimal_extreme", literal(isinstance(node, functions.Greatest)), *parts)
+        if compiler.connection.features.greatest_least_ignores_nulls:
+            return extreme
+        return fill("iif({0} NOTNULL, {1}, NULL)", ordinary(node, compiler), extreme)
     return by_branch(node, compiler, exact)
 
 
@@ -307,13 +324,13 @@ def _exact_operator(node: Any, compiler: Any) -> Sql:
 
 def _exact_function(node: Any, compiler: Any) -> Sql:
     parts = (argument(each, compiler, exact) for each in types.operands(node))
-    return call(f"pg1_decimal_{rule_for(_FUNCTIONS, node)}", *parts)
+    return call(f"pg1_decimal_{rule_for(FUNCTIONS, node)}", *parts)
 
 
 EXACT_FORMS: Final[dict[type, Callable[[Any, Any], Sql]]] = {
     **dict.fromkeys(types.WRAPPED, lambda node, compiler: exact(rule_for(types.WRAPPED, node)(node), compiler)),
     **dict.fromkeys(types.CHOOSING, _exact_choice),
-    **dict.fromkeys(_FUNCTIONS, _exact_function),
+    **dict.fromkeys(FUNCTIONS, _exact_function),
     **dict.fromkeys(AGGREGATES, _in_python),
     CombinedExpression: _exact_operator,
     functions.Cast: _exact_cast,

@@ -28,7 +28,7 @@ _CLOCK: Final = re.compile(r"\b(?:current_(?:date|time|timestamp)\b|now\s*\()", 
 
 
 @translates(functions.Now)
-def _now(_node: Any, compiler: Any) -> Sql:
+def present_time(_node: Any, compiler: Any) -> Sql:
     return now_sql(compiler.connection.timezone_name).replace("%", "%%"), []
 
 

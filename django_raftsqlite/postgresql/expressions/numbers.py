@@ -117,7 +117,7 @@ def _tested_together(node: Any, compiler: Any) -> Sql | None:
 
 
 @translates(CombinedExpression, functions.Mod)
-def _operator(node: Any, compiler: Any) -> Sql | None:
+def checked_operator(node: Any, compiler: Any) -> Sql | None:
     target, is_function = type_of(node), isinstance(node, functions.Mod)
     nodes = types.operands(node) if is_function else [node.lhs, node.rhs]
     if target.kind not in {"integer", "float"} or types.common_type(map(type_of, nodes)).kind not in types.NUMBERS:
@@ -139,7 +139,7 @@ def _operator(node: Any, compiler: Any) -> Sql | None:
 
 
 @translates(*_MATHEMATICS)
-def _function(node: Any, compiler: Any) -> Sql | None:
+def checked_function(node: Any, compiler: Any) -> Sql | None:
     if type_of(node) != FLOAT:
         return None
     return call(

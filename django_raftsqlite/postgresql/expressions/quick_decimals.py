@@ -23,7 +23,7 @@ from .units import fitted, nearest, rounded, units_of
 @translates(CombinedExpression, functions.Abs, functions.Cast, functions.Ceil, functions.Floor, functions.Round)
 @translates(models.Sum, models.Avg, models.Window, Ref)
 @rewrite
-def _number(node: Any, compiler: Any) -> Sql | None:
+def quick_number(node: Any, compiler: Any) -> Sql | None:
     if isinstance(node, Ref) and not decimals.refers_to_exact(node, compiler):
         return None
     return _nearest(node, compiler) if is_computed(node) else None
@@ -36,7 +36,7 @@ def _nearest(node: Any, compiler: Any) -> Sql | None:
 
 
 @translates(*COMPARISONS)
-def _with_long_constant(node: Any, compiler: Any) -> Sql | None:
+def with_long_constant(node: Any, compiler: Any) -> Sql | None:
     """Let Python compute what is compared with more than 15 digits, such as an average that was read before."""
     if type(node.lhs) is Col:
         return None

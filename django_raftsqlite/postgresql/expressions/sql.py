@@ -14,6 +14,7 @@ from django.db.models.expressions import Col, CombinedExpression, ExpressionList
 
 from ...compiler import regrouped
 from ..translations import Sql
+from .dialects import dialect
 from .types import declared_field, with_branches
 
 Writer = Callable[[Any, Any], Sql]
@@ -135,7 +136,7 @@ def over(window: Any, compiler: Any, write: Writer) -> Sql:
 
 def refusal(what: str, advice: str) -> NotSupportedError:
     """Return the error for a query to which PostgreSQL's answer is not known."""
-    return NotSupportedError(f'With "compatibility": "postgresql", {what} is not supported. {advice}')
+    return NotSupportedError(f"{dialect.get().name}, {what} is not supported. {advice}")
 
 
 class Rewritten(models.Expression):

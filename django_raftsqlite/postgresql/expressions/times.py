@@ -23,7 +23,7 @@ _CONVERT: Final = "Convert one operand, or compute the value in Python."
 
 
 @translates(CombinedExpression, DurationExpression, TemporalSubtraction)
-def _arithmetic(node: Any, compiler: Any) -> Sql | None:
+def time_arithmetic(node: Any, compiler: Any) -> Sql | None:
     target, symbol, nodes = type_of(node), node.connector, [node.lhs, node.rhs]
     if target.kind not in {"duration", "time", *MOMENTS}:
         return None
@@ -52,7 +52,7 @@ def _arithmetic(node: Any, compiler: Any) -> Sql | None:
 
 
 @translates(CombinedExpression)
-def _other_arithmetic(node: Any, compiler: Any) -> None:
+def refuse_other_arithmetic(node: Any, compiler: Any) -> None:
     """Refuse what remains, since SQLite would compute with the first digits of a time or an IP address."""
     kinds = [type_of(each).kind for each in (node.lhs, node.rhs) if getattr(each, "value", 0) is not None]
     is_plain = type(node) is CombinedExpression and node.connector != "||" and len(kinds) > 1 and "text" not in kinds

@@ -24,6 +24,7 @@ from django.db.models.sql import Query
 from ..functions.decimals import checked, places_of
 from ..translations import is_customized, stock_bases, writes_own_sql
 from . import calls, formulas
+from .dialects import dialect
 from .memo import memoized
 
 
@@ -121,14 +122,21 @@ _MAY_CALL: Final = (models.Func, RawSQL)
 
 def type_of(node: Any) -> Type:
     """Return the type of a resolved expression."""
-    return type_of_field(node.output_field) if type(node) is Col else _type_of(node)
+    return _in_dialect(node, type_of_field(node.output_field)) if type(node) is Col else _type_of(node)
+
+
+def _in_dialect(node: Any, found: Type) -> Type:
+    retyped = dialect.get().retyped
+    return found if retyped is None else retyped(node, found)
 
 
 @memoized
 def _type_of(node: Any) -> Type:
     rule = rule_for(_RULES, node)
     found = (rule and rule(node)) or type_of_field(declared_field(node))
-    return NUMERIC if found.kind == "numeric" and rule is None and _has_unknown_places(node) else found
+    if found.kind == "numeric" and rule is None and _has_unknown_places(node):
+        found = NUMERIC
+    return _in_dialect(node, found)
 
 
 def _has_unknown_places(node: Any) -> bool:

@@ -17,6 +17,7 @@ from ..functions.decimals import STORED_DIGITS
 from ..translations import Sql
 from . import types
 from .decimals import column_bound, is_computed, literal
+from .dialects import dialect
 from .float4 import is_real
 from .rewriting import either, is_deep, is_short, may_repeat, repeating
 from .sql import Rewritten, call, fill, ordinary
@@ -136,7 +137,8 @@ def _given(node: Any, compiler: Any) -> Units | None:
 
 def _scaled(number: Sql, places: int, bound: float) -> Units:
     rough = fill(f"({{0}} * 1e{places})", number)
-    return Units(call("round", rough), places, bound, rough=rough).limited()
+    count = fill(dialect.get().even_count or "round({0})", rough)
+    return Units(count, places, bound, rough=rough).limited()
 
 
 def _bound(node: Any) -> float:
@@ -202,18 +204,24 @@ def _choice(node: Any, compiler: Any, convert: Callable[[Any, Any], Units | None
         case = partial(_case, node, compiler)
         rare = rare and case([each.rare or literal(0) for each in parts])
         return Units(case(counts), places, bound, rare, case([each.shown for each in parts]))
-    if isinstance(node, functions.Greatest | functions.Least):
-        function, neutral = ("max", "-9e999") if isinstance(node, functions.Greatest) else ("min", "9e999")
-        extreme = call(function, *(fill(f"ifnull({{0}}, {neutral})", each) for each in counts))
-        count = fill(f"nullif({{0}}, {neutral})", extreme)
-    else:
-        count = call(node.function, *counts)
+    count = _chosen(node, compiler, counts)
     rare, shown = parts[-1].rare, parts[-1].shown
     for each in reversed(parts[:-1]):
         if rare and isinstance(node, functions.Coalesce):
             rare = fill("iif({0} ISNULL, {1}, 0)", each.sql, rare)
         rare, shown = either(each.rare, rare), fill("iif({0} = {1}, {2}, {3})", each.sql, count, each.shown, shown)
     return Units(count, places, bound, rare, shown)
+
+
+def _chosen(node: Any, compiler: Any, counts: list[Sql]) -> Sql:
+    """Return the count that a function chooses among those of its arguments."""
+    if not isinstance(node, functions.Greatest | functions.Least):
+        return call(node.function, *counts)
+    function, neutral = ("max", "-9e999") if isinstance(node, functions.Greatest) else ("min", "9e999")
+    if not compiler.connection.features.greatest_least_ignores_nulls:
+        return call(function, *counts)
+    extreme = call(function, *(fill(f"ifnull({{0}}, {neutral})", each) for each in counts))
+    return fill(f"nullif({{0}}, {neutral})", extreme)
 
 
 def _case(node: Any, compiler: Any, results: list[Sql]) -> Sql:

@@ -51,7 +51,7 @@ def as_written(field: Any, value: Any) -> Any:
 
 
 @translates(*COMPARISONS)
-def _lookup(node: Any, compiler: Any) -> Sql | None:
+def lookup_as_stored(node: Any, compiler: Any) -> Sql | None:
     """Compare with a value as it would be stored, so that it finds its row wherever it does on PostgreSQL."""
     if type(node.lhs) is not Col or not is_wide(field := node.lhs.target):
         return None

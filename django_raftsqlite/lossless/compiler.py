@@ -1,0 +1,152 @@
+"""The SQL compilers of the SQLite setup."""
+
+from __future__ import annotations
+
+from decimal import ROUND_HALF_EVEN
+from functools import partial
+from typing import Any, Final
+
+from django.db import models
+from django.db.models.expressions import Col
+from django.db.models.sql import InsertQuery
+from django.db.models.sql import compiler as django_compiler
+
+from .. import compiler as plain_compiler
+from ..postgresql.containers import computed
+from ..postgresql.converters import read_computed
+from ..postgresql.expressions import decimals, types
+from ..postgresql.expressions.dialects import dialect, in_dialect
+from ..postgresql.expressions.memo import memo, with_memo
+from ..postgresql.expressions.wide_decimals import as_written
+from ..postgresql.functions.decimals import from_sqlite, rounded
+from ..postgresql.shared_compilers import AggregatingExactly, KnowingForms, SelectingExactly, Updating
+from . import json
+from .assignment import assigned
+from .expressions import translation, translations_of
+from .types import SQLITE
+
+_ORDINARY_CONSTANTS: Final = frozenset((int, bool, type(None)))
+
+
+def _is_ordinary(node: Any) -> bool:
+    """Return whether a node is of the most frequent kinds, in which SQLite loses nothing."""
+    if isinstance(node, models.Lookup):
+        is_constant = not hasattr(node.rhs, "as_sql") and not (type(node.rhs) is str and "\0" in node.rhs)
+        return is_constant and _is_simple_column(node.lhs)
+    if type(node) is models.OrderBy:
+        return type(getattr(node.expression, "source", node.expression)) is Col
+    return type(node) is models.Value and type(node.value) in _ORDINARY_CONSTANTS
+
+
+def _is_simple_column(node: Any) -> bool:
+    return type(node) is Col and type(types.column_field(node.output_field)) in types.SIMPLE_FIELDS
+
+
+class Translating(KnowingForms, plain_compiler.WithinLimits):
+    """The part that all compilers share. While ``writes_schema`` is set, all nodes get Django's SQL."""
+
+    query: Any
+    connection: Any
+    writes_schema = False
+
+    def compile(self, node: Any) -> Any:
+        if type(node) is Col or not translations_of(node.__class__) or _is_ordinary(node) or not self._translates():
+            return super().compile(node)
+        if memo.get() is None or dialect.get() is not SQLITE:
+            with self.connection.wrap_database_errors:
+                return in_dialect(SQLITE, with_memo, Translating.compile, self, node)
+        found = translation(node, self)
+        return super().compile(node) if found is None else (found[0], plain_compiler.Parameters(found[1]))
+
+    def _translates(self) -> bool:
+        """Return whether the SQL is that of a statement on rows, and neither defines nor validates a schema."""
+        query = self.query
+        has_rows = (
+            query.alias_map or query.combinator or isinstance(query, InsertQuery) or hasattr(query, "inner_query")
+        )
+        return bool(has_rows and query.alias_cols) and not self.writes_schema
+
+    def _checked(self, as_sql: Any, *arguments: Any) -> Any:
+        """Call a method under this setup's rules."""
+        with self.connection.wrap_database_errors:
+            return in_dialect(SQLITE, as_sql, *arguments)
+
+    def get_converters(self, expressions: Any) -> Any:
+        converters = super().get_converters(expressions)
+        for place, node in enumerate(expressions):
+            if node and type(node) is not Col and (first := in_dialect(SQLITE, self._converter, node)):
+                converters[place] = [first, *node.get_db_converters(self.connection)], node
+        return converters
+
+    def _converter(self, node: Any) -> Any:
+        """Return the converter that replaces the backend's for a selected expression, or None."""
+        kind, places, _ = types.type_of(node)
+        if kind == "numeric" and decimals.is_computed(node):
+            return partial(read_computed, places)
+        if kind == "numeric" and places is not None:
+            return partial(_read_stored, places)
+        if kind in types.MOMENTS[1:] and types.type_of_field(node.output_field).kind == "date":
+            return self._read_day
+        return None
+
+    def _read_day(self, value: Any, *others: Any) -> Any:
+        day = value[:10] if isinstance(value, str) else value
+        return self.connection.ops.convert_datefield_value(day, *others)
+
+
+def _read_stored(places: int, value: Any, _expression: Any, _connection: Any) -> Any:
+    """Convert a decimal that comes from a column, as Django converts the column itself."""
+    return None if value is None else rounded(computed(from_sqlite, value), places, ROUND_HALF_EVEN)
+
+
+class SQLCompiler(SelectingExactly, Translating, plain_compiler.SQLCompiler):
+    """The compiler of SELECT. ``gives_result`` is true if Python reads its rows, and no other SQL."""
+
+    gives_result = False
+
+    def execute_sql(self, *args: Any, **kwargs: Any) -> Any:
+        self.gives_result = True
+        return super().execute_sql(*args, **kwargs)
+
+    def as_sql(self, *args: Any, **kwargs: Any) -> Any:
+        if not (self.query.annotations or self.query.combinator or self.column_types):
+            return super().as_sql(*args, **kwargs)
+        return self._checked(partial(super().as_sql, *args, **kwargs))
+
+    def get_select(self, with_col_aliases: bool = False) -> Any:
+        select, *others = super().get_select(with_col_aliases)
+        if self.gives_result and not self.query.combinator and (self.query.select or self.query.annotations):
+            select = [
+                (node, json.for_result(node, self) if json.is_key(node) else sql, alias)
+                for node, sql, alias in select
+            ]
+        return select, *others
+
+
+class SQLAggregateCompiler(AggregatingExactly, Translating, django_compiler.SQLAggregateCompiler):
+    """The compiler of an aggregate over a subquery."""
+
+    def as_sql(self) -> Any:  # type: ignore[override]
+        return self._checked(super().as_sql)
+
+
+class SQLInsertCompiler(Translating, django_compiler.SQLInsertCompiler):
+    """The compiler of INSERT."""
+
+    def prepare_value(self, field: Any, value: Any) -> Any:
+        given = as_written(field, value) if isinstance(value, float) else value
+        return assigned(field, super().prepare_value(field, given), self.connection)
+
+    def as_sql(self) -> Any:  # type: ignore[override]
+        return self._checked(super().as_sql)
+
+
+class SQLUpdateCompiler(Updating, Translating, django_compiler.SQLUpdateCompiler):
+    """The compiler of UPDATE."""
+
+    def as_sql(self) -> Any:  # type: ignore[override]
+        return self._checked(self.assigning_sql, super().as_sql, assigned)
+
+
+class SQLDeleteCompiler(Translating, django_compiler.SQLDeleteCompiler):
+    """The compiler of DELETE."""

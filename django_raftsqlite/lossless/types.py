@@ -1,0 +1,85 @@
+"""The types of expressions in the SQLite setup. Only what is made from a decimal is a decimal."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from django.db import models
+from django.db.models import functions
+from django.db.models.expressions import Col, CombinedExpression
+from django.db.models.functions.datetime import TruncBase
+
+from ..postgresql.expressions import decimals, types
+from ..postgresql.expressions.dialects import Dialect
+from ..postgresql.expressions.sql import Rewritten, is_condition
+from ..postgresql.expressions.types import BIGINT, FLOAT, NUMERIC, OTHER, Type, type_of
+from ..postgresql.translations import writes_own_sql
+
+_KEEP_INTEGERS: Final = (functions.Ceil, functions.Floor, functions.Sign, models.Sum)
+_KEEP_TYPES: Final = (CombinedExpression, functions.Abs, functions.Mod, *_KEEP_INTEGERS)
+
+# A float has no bits left for a fraction next to 3 * 2**51, and 20 bits next to 3 * 2**31. So the first addition
+# removes the float's error, and the second rounds half to even, as Django does when it reads a column.
+_EVEN_COUNT: Final = f"({{0}} + {3 * 2**31}.0 + {3 * 2**51 - 3 * 2**31}.0 - {3 * 2**51}.0)"
+TIE_WIDTH: Final = 2.0**-21
+"""How near to half a unit a stored number must be, to count as exactly half."""
+
+
+def has_own_column(field: Any) -> bool:
+    """Return whether a project's decimal field chooses its column's type, for example to store text."""
+    column = types.column_field(field)
+    return isinstance(column, models.DecimalField) and type(column).db_type is not models.Field.db_type
+
+
+def computes_decimal(node: Any) -> bool:
+    """Return whether a node computes a decimal, whose nearest number may lack some of its digits."""
+    return decimals.is_computed(node) and not _is_float_constant(node)
+
+
+def _retyped(node: Any, found: Type) -> Type:
+    if found.kind == "numeric" and has_own_column(types.declared_field(node)):
+        return OTHER
+    if type(node) in {Col, models.Value, Rewritten}:
+        return BIGINT if found.kind == "integer" else found
+    if writes_own_sql(node) and types.formula_of(node) is None:
+        return _of_own_sql(node, found)
+    if isinstance(node, TruncBase | functions.Extract):
+        found = types.type_of_field(types.declared_field(node))
+    return _of_number(node, found) if found.kind in types.NUMBERS else found
+
+
+def _of_own_sql(node: Any, found: Type) -> Type:
+    """Return the type of a project's SQL, which may give a float where it declares an integer."""
+    if found.kind == "numeric" and not isinstance(node, models.Func | models.Subquery):
+        return NUMERIC
+    return OTHER if found.kind == "integer" else found
+
+
+def _of_number(node: Any, found: Type) -> Type:
+    passed_on = types.passed_on(node)
+    operands = passed_on or (node.get_source_expressions() if hasattr(node, "get_source_expressions") else [])
+    operands = [each for each in operands if each is not None and not is_condition(each)]
+    kinds = {type_of(each).kind for each in operands}
+    if found.kind == "integer":
+        return OTHER if "other" in kinds and (passed_on or isinstance(node, _KEEP_TYPES)) else BIGINT
+    if found.kind == "numeric" and (_is_decimal(node, operands) or types.rule_for(types.WRAPPED, node)):
+        return found
+    if kinds == {"integer"} and isinstance(node, functions.Round):
+        return found  # SQLite's round() makes a float of an integer, and so loses the last digits of a long one
+    return BIGINT if kinds == {"integer"} and isinstance(node, _KEEP_INTEGERS) else FLOAT
+
+
+def _is_decimal(node: Any, operands: list[Any]) -> bool:
+    """Return whether a node declares a decimal, or is made from one. PostgreSQL also takes 1.5 for a decimal."""
+    if isinstance(types.declared_field(node), models.DecimalField):
+        return True
+    return any(type_of(each).kind == "numeric" and not _is_float_constant(each) for each in operands)
+
+
+def _is_float_constant(node: Any) -> bool:
+    if unwrap := types.rule_for(types.WRAPPED, node):
+        return _is_float_constant(unwrap(node))
+    return type(node) is models.Value and not isinstance(types.declared_field(node), models.DecimalField)
+
+
+SQLITE: Final = Dialect("On this database", _retyped, _EVEN_COUNT)

@@ -1,0 +1,37 @@
+"""The few rules in which the two setups differ when they use the same translations."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import Any, NamedTuple, TypeVar
+
+_T = TypeVar("_T")
+
+
+class Dialect(NamedTuple):
+    """The rules of one setup.
+
+    - ``name`` begins the message of a refusal.
+    - ``retyped`` gives a node's type, from the node and the type that PostgreSQL gives it.
+    - ``even_count`` is None if each stored decimal has its field's places. Otherwise it is the template that rounds
+      a stored number, counted in units of its last place, in the way in which that number is read.
+    """
+
+    name: str
+    retyped: Callable[[Any, Any], Any] | None = None
+    even_count: str | None = None
+
+
+POSTGRESQL = Dialect('With "compatibility": "postgresql"')
+dialect: ContextVar[Dialect] = ContextVar("the rules of the translations", default=POSTGRESQL)
+
+
+def in_dialect(rules: Dialect, function: Callable[..., _T], *arguments: Any) -> _T:
+    """Call a function under a setup's rules."""
+    before = dialect.get()
+    try:
+        dialect.set(rules)
+        return function(*arguments)
+    finally:
+        dialect.set(before)
