@@ -17,8 +17,8 @@ from django.utils.functional import cached_property
 from django.utils.timezone import get_current_timezone
 
 from .dbapi.types import adapt
-from .library_compilers import extend_to_libraries
 from .migrating.watches import EXISTS, POSITIONS
+from .postgresql.library_compilers import extend_to_libraries
 from .postgresql.marker import look_up
 from .sqlite.entry import SQLiteValue
 from .sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
@@ -85,8 +85,9 @@ class DatabaseOperations(SQLiteDatabaseOperations):
 
     def get_decimalfield_converter(self, expression: Any) -> Any:
         """Return Django's converter, except that an integer keeps all its digits, and not only 15."""
-        djangos = super().get_decimalfield_converter(expression)  # type: ignore[misc]
-        places = expression.output_field.decimal_places if isinstance(expression, Col) else 0
+        djangos = super().get_decimalfield_converter(expression)
+        field: Any = expression.output_field
+        places = field.decimal_places if isinstance(expression, Col) else 0
 
         def converter(value: Any, expression: Any, connection: Any) -> Any:
             if type(value) is int:

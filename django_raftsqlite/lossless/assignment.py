@@ -12,11 +12,12 @@ from ..postgresql import assignment
 from ..postgresql.expressions import casts, decimals, types
 from ..postgresql.expressions.sql import Rewritten, fill, ordinary
 from ..postgresql.expressions.types import Type, type_of
+from ..postgresql.expressions.wide_decimals import as_written
 from ..postgresql.translations import Sql
 from . import json
 from .types import computes_decimal, has_own_column
 
-_CONVERTED: Final = frozenset(("integer", "float", "boolean", "uuid", "date", "datetime", "time"))
+_CONVERTED: Final = frozenset(("integer", "float", "boolean", "uuid", "date", "datetime", "time", "duration"))
 _COUNTS: Final = frozenset(("integer", "duration"))
 
 
@@ -63,12 +64,15 @@ def _assigned_expression(field: Any, node: Any) -> Any:
     return Rewritten(node, lambda each, compiler: _converted(_only_row(each), compiler, column), column)
 
 
-def _fitted_constant(node: Any, field: Any) -> Any:
-    def write(_node: Any, compiler: Any) -> Sql:
-        connection = compiler.connection
-        return "%s", [assigned(field, field.get_db_prep_save(node.value, connection=connection), connection)]
+def assigned_constant(field: Any, value: Any, connection: Any) -> Any:
+    """Return what to store for a value of a field's attribute."""
+    return assigned(field, field.get_db_prep_save(as_written(field, value), connection=connection), connection)
 
-    return Rewritten(node, write, field)
+
+def _fitted_constant(node: Any, field: Any) -> Any:
+    return Rewritten(
+        node, lambda _, compiler: ("%s", [assigned_constant(field, node.value, compiler.connection)]), field
+    )
 
 
 def _only_row(node: Any) -> Any:
@@ -82,19 +86,23 @@ def _only_row(node: Any) -> Any:
 
 def _converted(node: Any, compiler: Any, column: Any) -> Sql:
     """Return the SQL of a node in the form that a column holds."""
-    target, found = types.type_of_field(column), type_of(node)
-    if target.kind == "json" and json.is_key(node) and found.kind == "json":
-        return json.as_json(node, compiler)
-    if target.kind in {"numeric", *_CONVERTED}:
-        node = json.as_scalar(node)
-        found = type_of(node)
+    target = types.type_of_field(column)
     if target.kind == "numeric":
-        return assignment.as_decimal(node, compiler, column)
+        return assignment.as_decimal(json.as_scalar(node), compiler, column)
+    if target.kind in _CONVERTED:
+        return _as_scalar(json.as_scalar(node), compiler, target)
+    if target.kind == "json" and json.is_key(node) and type_of(node) == target:
+        return json.as_json(node, compiler)
     if target == types.TEXT and computes_decimal(node):
         return decimals.exact_text(node, compiler)
+    return ordinary(node, compiler)
+
+
+def _as_scalar(node: Any, compiler: Any, target: Type) -> Sql:
+    found = type_of(node)
     if target.kind in _COUNTS and found.kind != "text":
         return _as_count(node, compiler, found)
-    if target.kind not in _CONVERTED or found.kind in {target.kind, "other", "json"}:
+    if found.kind in {target.kind, "other", "json"}:
         return ordinary(node, compiler)
     if target.kind in {"float", "boolean"} and found.kind in {*types.NUMBERS, "boolean", "duration"}:
         return fill("({0} <> 0)" if target.kind == "boolean" else "{0}", ordinary(node, compiler))

@@ -189,9 +189,7 @@ def _concatenation(node: Any, compiler: Any) -> Sql | None:
 def _time_arithmetic(node: Any, compiler: Any) -> Sql | None:
     """Django's SQL adds only whole days to a date, and gives NULL for a time, or a year for a date and a number."""
     kinds = [type_of(each).kind for each in (node.lhs, node.rhs)]
-    if set(kinds).isdisjoint(("duration", "time", *MOMENTS)) or not set(kinds).isdisjoint(
-        ("text", "unknown", "other")
-    ):
+    if not {*kinds} & {"duration", "time", *MOMENTS} or {*kinds} & {"text", "unknown", "other"}:
         return None
     if isinstance(node, TemporalSubtraction) and kinds[0] == kinds[1]:
         return None
@@ -242,7 +240,8 @@ def _pattern(node: Any, _compiler: Any) -> None:
 
 
 def _subquery(node: Any, compiler: Any) -> Sql | None:
-    return comparisons.scalar_subquery(node, compiler) if getattr(node, "is_one_value", False) else None
+    query = node if isinstance(node, Query) else node.query
+    return comparisons.scalar_subquery(node, compiler) if getattr(query, "is_one_value", False) else None
 
 
 def _window(node: Any, compiler: Any) -> Sql | None:
@@ -267,7 +266,7 @@ _TABLE: Final[tuple[tuple[tuple[type, ...], Translation], ...]] = (
     ((models.Case, functions.Coalesce, functions.Greatest, functions.Least, functions.NullIf), _choice),
     ((models.Window,), _window),
     ((PartitionKey,), lambda node, compiler: argument(node.source_expressions[0], compiler)),
-    ((Query,), _subquery),
+    ((Query, models.Subquery), _subquery),
     ((KeyTransformExact,), json.equality),
     ((KeyTransformIn,), json.membership),
     ((lookups.PatternLookup, lookups.IExact), _pattern),
@@ -294,6 +293,6 @@ def translation(node: Any, compiler: Any) -> Sql | None:
     for each in translations_of(node.__class__):
         if (found := each(node, compiler)) is not None:
             # As in Django's SQL, the cast makes SQLite compare a number with the text of a decimal.
-            is_value = not isinstance(node, models.Lookup | models.OrderBy | PartitionKey | Query)
+            is_value = not isinstance(node, models.Lookup | models.OrderBy | PartitionKey | Query | models.Subquery)
             return fill("CAST({0} AS NUMERIC)", found) if is_value and _declares_decimal(node) else found
     return None

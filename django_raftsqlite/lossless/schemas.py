@@ -7,7 +7,6 @@ with a constant is right if it becomes one with the middle between two such valu
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
 from decimal import Decimal
 from fractions import Fraction
 from typing import Any, Final
@@ -17,12 +16,13 @@ from django.db.models import functions, lookups
 from django.db.models.expressions import Col, CombinedExpression, Ref
 
 from ..postgresql.expressions import decimals, types
+from ..postgresql.expressions.dialects import in_dialect
 from ..postgresql.expressions.rewriting import indexed, walk
 from ..postgresql.expressions.sql import OPERATORS, Rewritten, by_django, fill, joined, ordinary, replaced
 from ..postgresql.expressions.types import type_of
 from ..postgresql.translations import Sql
 from . import json
-from .types import TIE_WIDTH
+from .types import SQLITE, TIE_WIDTH
 
 _MOST_VALUES: Final = 50
 _MOST_UNITS: Final = 10**13
@@ -64,7 +64,7 @@ def order(node: Any, compiler: Any) -> Sql | None:
     """Sort by the SQL of an index. Also sort by the value of a key of JSON, which is selected in another form."""
     if compiler.query.combinator or getattr(compiler, "qualify", None):
         return None  # only the selected columns can be named
-    source = node.expression.source if isinstance(node.expression, Ref) else node.expression
+    source = node.expression.get_source_expressions()[0] if isinstance(node.expression, Ref) else node.expression
     if sql := _of_index(source, compiler):
         source = Rewritten(source, lambda *_: sql)
     elif not json.is_key(source):
@@ -126,11 +126,13 @@ def _middle_below(count: int, places: int) -> Sql:
     return "%s", [(count - 0.5 + (TIE_WIDTH if count % 2 else -TIE_WIDTH)) / 10**places]
 
 
-def whole_divisions(node: Any) -> Iterator[Any]:
-    """Yield the divisions of decimals in a resolved expression for which Django's SQL may drop the fraction."""
-    for each in walk(node):
-        if type(each) is CombinedExpression and each.connector in {"/", "%%"} and type_of(each).kind == "numeric":
-            constants = (types.number_of(types.unwrapped(side)) for side in (each.lhs, each.rhs))
-            has_float = any(number is not None and "." in str(number) for number in constants)
-            if each.connector == "%%" or not has_float:
-                yield each
+def drops_fraction(node: Any) -> bool:
+    """Return whether Django's SQL for a resolved expression may divide decimals as integers."""
+    return any(in_dialect(SQLITE, _divides_as_integers, each) for each in walk(node))
+
+
+def _divides_as_integers(node: Any) -> bool:
+    if type(node) is not CombinedExpression or node.connector not in {"/", "%%"} or type_of(node).kind != "numeric":
+        return False
+    has_point = any("." in str(types.number_of(types.unwrapped(each))) for each in (node.lhs, node.rhs))
+    return node.connector == "%%" or not has_point

@@ -15,7 +15,6 @@ from django.db.models.sql.where import WhereNode
 
 from .. import compiler as plain_compiler
 from ..common.properties import cached_property
-from ..library_compilers import extend_to_libraries  # noqa: F401
 from . import distinct
 from .assignment import assigned, bound
 from .collation.queries import SortingByKeys
@@ -29,6 +28,7 @@ from .expressions.wide_decimals import as_written
 from .grouping import GroupingByKeys, source_of_extremes
 from .index_terms import with_index_terms
 from .inverted.narrowing import Narrowing
+from .library_compilers import extend_to_libraries  # noqa: F401
 from .semi_joins import with_semi_joins
 from .shared_compilers import AggregatingExactly, KnowingForms, SelectingExactly, Updating
 from .shortcuts import Shortcut

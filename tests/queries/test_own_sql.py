@@ -56,8 +56,8 @@ def test_a_librarys_compiler_gets_the_translations(databases):
     assert databases.same(ask, Article).error is None
 
 
-def test_the_compilers_of_other_aliases_keep_their_class(databases):
-    plain = ConnectionHandler({"default": {**databases.here.settings_dict, "OPTIONS": {}}})["default"]
+def test_the_compilers_of_other_backends_keep_their_class(databases):
+    plain = ConnectionHandler({"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}})["default"]
     for other in (databases.postgresql, plain, None):
         assert type(OwnCompiler(Query(Article), other, None)) is OwnCompiler
 

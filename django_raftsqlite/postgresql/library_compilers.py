@@ -8,9 +8,9 @@ from typing import Any, Final
 
 from django.db.models.sql import compiler as django_compiler
 
-from .compiler import WithinLimits
+from ..compiler import WithinLimits
 
-_MODULES: Final = frozenset((f"{__package__}.lossless.compiler", f"{__package__}.postgresql.compiler"))
+_MODULES: Final = frozenset(("django_raftsqlite.lossless.compiler", "django_raftsqlite.postgresql.compiler"))
 _CLASSES: Final = (
     "SQLInsertCompiler",
     "SQLUpdateCompiler",
