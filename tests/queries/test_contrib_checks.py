@@ -84,6 +84,6 @@ def test_arrays_that_were_copied_as_text_are_found_after_the_switch(tmp_path: Pa
     project.shell("""from django.db import connection
 connection.cursor().execute('''INSERT INTO shop_post VALUES (1, '', '{red,"a b"}')''')""")
     project.use("on", SWITCH)
-    assert project.shell("print(Post.objects.get().tags)") == "['red', 'a b']"
     project.manage("raft", "compatibility")
+    assert project.shell("print(Post.objects.get().tags)") == "['red', 'a b']"
     assert project.shell("print(Post.objects.get(tags__contains=['a b'], tags__0='red').id)") == "1"

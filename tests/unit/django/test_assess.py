@@ -310,7 +310,7 @@ def test_a_sqlite_site_hears_of_its_options_and_of_the_packages_that_it_names(tm
     add(tmp_path, {"config.py": f"DATABASES['default'] = {old}; import sys; sys.path.append('site-packages')"})
     add(tmp_path, {"site-packages/library/__init__.py": "DATABASES['default']['ENGINE'].endswith('sqlite3')"})
     status, said = manage(tmp_path, "raft", "assess", "library")
-    for expected in ("check_same_thread", "library/__init__.py:1: ENGINE", ".setdefault(", "2 findings"):
+    for expected in ("check_same_thread", "library/__init__.py:1: ENGINE", '["ENGINE"] = ', "2 findings"):
         assert expected in said, said
     assert (status, list(tmp_path.glob("old.db*"))) == (1, [])
     assert manage(tmp_path, "raft", "assess", "nowhere")[0] == 2
