@@ -75,7 +75,7 @@ from .start.adoption import ADOPTED, how_to_load
 from .start.agreement import REFERENCE, Agreement, cluster_name_fact
 from .start.clock_file import ClockFile
 from .start.facts import handshake_facts, sqlite_build
-from .start.gate import Gate
+from .start.gate import TableGate
 from .start.lock import FolderLock
 from .start.members_file import is_alone
 from .start.startup import open_machine, raft_config
@@ -198,7 +198,7 @@ class HostedNode(Calls):
             applied_term=machine.state.applied_term,
             facts=self._facts() if raft.listens else None,
             name=str(config.name),
-            gate=Gate(config, self._note),
+            gate=TableGate(config, self._note),
         )
         self._log_time = LogTime(lambda: machine.state.time)
         self._clock_file = ClockFile(config, self._log_time, driver)

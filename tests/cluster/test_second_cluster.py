@@ -9,6 +9,7 @@ from dataclasses import replace
 
 import pytest
 
+from django_raftsqlite.common.protocols import NEWEST, OLDEST
 from django_raftsqlite.configuration.following import FirstGroup, shifted
 from django_raftsqlite.exceptions import OperationalError, Unavailable
 from django_raftsqlite.node.api import NodeConfig, TLSFiles
@@ -127,6 +128,24 @@ def test_a_founder_with_a_new_disk_yields_when_its_cluster_turns_up(tmp_path, cr
         assert read(pair.restart(0), OWN) == [(7,)]
 
 
+def test_it_yields_too_to_members_that_lack_its_protocol(tmp_path):
+    with grown_group_without_its_first_disk(tmp_path, 2, protocols=(OLDEST, NEWEST - 1)) as pair:
+        pair.configs[0] = replace(pair.configs[0], protocols=(OLDEST, NEWEST))
+        founder = found_while_the_others_are_away(pair)
+        eventually(lambda: founder.status()["protocol"]["used"] == NEWEST, "it uses the newest protocol")
+        pair.restart(1)
+        wait_until_it_yields(founder)
+
+
+def test_a_cluster_with_another_secret_stops_nobody(tmp_path):
+    with grown_group_without_its_first_disk(tmp_path, 2) as pair:
+        founder = found_while_the_others_are_away(pair)
+        pair.configs[1] = replace(pair.configs[1], secret="another secret, as long as the first")
+        other = pair.restart(1)
+        eventually(lambda: "its secret is not" in str(other.status()["problem"]), "it has dialled")
+        write(founder, "INSERT INTO own VALUES (8)")
+
+
 def test_it_yields_too_if_another_empty_machine_has_joined_it(tmp_path):
     with grown_group_without_its_first_disk(tmp_path, 3) as trio:
         founder = found_while_the_others_are_away(trio)
@@ -178,3 +197,11 @@ def test_a_file_without_its_log_is_kept_aside_before_the_cluster_replaces_it(tmp
         eventually(lambda: node.status()["digest"] == pair.nodes[0].status()["digest"], "it has the cluster's data")
         (kept,) = config.folder.glob("replaced-*/*.sqlite3")
         assert rows_in(kept) == [(7,)]
+
+
+def test_a_member_that_has_caught_up_with_an_empty_cluster_is_not_new_at_its_next_start(tmp_path):
+    with cluster(tmp_path, 2, protocols=(OLDEST, OLDEST)) as pair:  # so that no entry raises the protocol
+        eventually(lambda: not pair.host(0)._note.new, "it has caught up")
+        for node in pair.nodes:
+            node.close()
+        assert read(pair.restart(0), "SELECT 1") == [(1,)]

@@ -12,7 +12,7 @@ from ..integrity.note import FileNote
 from .adoption import open_log
 from .refusals import explain
 from .situation import is_unmounted, log_state, named_peers, peers_state, settings_state
-from .table import File, Refusal, Situation, Step, decide
+from .table import Course, File, Obstacle, Situation, decide
 
 
 def stored_log(config: NodeConfig) -> AbstractContextManager[RaftLog | None]:
@@ -20,11 +20,11 @@ def stored_log(config: NodeConfig) -> AbstractContextManager[RaftLog | None]:
     return open_log(config) if (config.folder / "log.sqlite3").exists() else nullcontext()
 
 
-def step_for(config: NodeConfig, log: RaftLog | None, file: File, detail: str = "") -> Step:
+def course_for(config: NodeConfig, log: RaftLog | None, file: File, detail: str = "") -> Course:
     """Return how the node starts with this log and file. Raises OperationalError if it may not."""
     situation = Situation(log_state(config, log), file, settings_state(config))
     decision = decide(situation)
-    if isinstance(decision, Refusal):
+    if isinstance(decision, Obstacle):
         raise OperationalError(explain(decision, situation, config, log, detail))
     return decision
 
@@ -32,10 +32,10 @@ def step_for(config: NodeConfig, log: RaftLog | None, file: File, detail: str = 
 def check_before_folder(config: NodeConfig) -> None:
     """Decide on a deployed machine without data, before a new folder hides that. Raises OperationalError."""
     if is_unmounted(config):
-        step_for(config, None, File.KEPT)
+        course_for(config, None, File.KEPT)
 
 
-class Gate:
+class TableGate:
     """The driver's :class:`~django_raftsqlite.raft.driver.Gate`. The database file has been dealt with by then."""
 
     def __init__(self, config: NodeConfig, note: FileNote) -> None:
@@ -43,7 +43,7 @@ class Gate:
         self._note = note
 
     def admit(self, log: RaftLog) -> frozenset[str]:
-        if step_for(self._config, log, File.KEPT) is not Step.AWAIT_PEERS:
+        if course_for(self._config, log, File.KEPT) is not Course.AWAIT_PEERS:
             return frozenset()
         self._note.set_new(True)  # so that local reads wait for a leader too
         return named_peers(self._config)
@@ -53,4 +53,4 @@ class Gate:
         peers = peers_state(config, log, hello)
         situation = Situation(log_state(config, log), File.KEPT, settings_state(config), peers)
         decision = decide(situation)
-        return explain(decision, situation, config, log, hello.source) if isinstance(decision, Refusal) else None
+        return explain(decision, situation, config, log, hello.source) if isinstance(decision, Obstacle) else None

@@ -8,61 +8,63 @@ from ...raft.member.admission import ADDRESS
 from ...raft.storage.log import RaftLog
 from ..api import NodeConfig
 from .adoption import how_to_load
-from .table import Refusal, Situation
+from .table import Obstacle, Situation
 
 _TEXTS = {
-    Refusal.OWN_CLUSTER: (
+    Obstacle.OWN_CLUSTER: (
         "{folder} holds a cluster of its own, but the settings name other machines. Its data stays in {name}. To "
         "join their cluster, {move_aside}. To let them join this one instead, remove "
         '"join" and "peers" from this machine\'s settings until they have joined'
     ),
-    Refusal.CLAIMED: (
+    Obstacle.CLAIMED: (
         "{detail} counts {address} as a member of a cluster whose data this machine does not have. What this machine "
         'has stored stays in {name}. To join that cluster, {move_aside}, and write OPTIONS["join"] = ["{detail}"] '
         'instead of "peers". To keep this data instead, stop that cluster for good, and run `manage.py raft recover '
         "--members {address}`"
     ),
-    Refusal.LOG_LOST: (
+    Obstacle.LOG_LOST: (
         "{folder} belongs to a member of a cluster, but its log is gone, and the settings would start a new cluster. "
         'To rejoin, write OPTIONS["join"] = [the address of a member] instead of "peers". To start over, {move_aside}'
     ),
-    Refusal.NO_DATA: (
+    Obstacle.NO_DATA: (
         "this machine has been deployed, but {name.parent} holds no database. Mount the disk for the data. If it is "
         "lost, run `sh machines/deploy.sh --no-migrate` in the project, and then `raft restore`. To begin with an "
         "empty database, create the directory {folder} for the service's user"
     ),
-    Refusal.OTHER_ADDRESS: (
+    Obstacle.OTHER_ADDRESS: (
         "The log in {folder} belongs to the member {owner}, not to {address}. Restore the old address, or remove "
         "that member from the cluster, move the directory aside, and join with the new address. If all members have "
         "new addresses, run `manage.py raft readdress`."
     ),
-    Refusal.OTHER_FOUNDERS: (
+    Obstacle.OTHER_FOUNDERS: (
         "The log in {folder} was created for a new cluster of {founders}, which it has not heard from since, but the "
         "settings say {named}. Restore the old peers setting. To start over, {move_aside}"
     ),
-    Refusal.FILE_GONE: (
+    Obstacle.FILE_GONE: (
         "{name} is gone, and the log in {folder} is not enough to rebuild it. Put the file back, or a backup of it. "
         "To start with an empty database, delete that directory as well: rm -r {folder}"
     ),
-    Refusal.FILE_DAMAGED: (
+    Obstacle.FILE_DAMAGED: (
         "the node of {name} cannot be opened: {detail}. No other member has a copy, so {move_aside}, and run "
         "`manage.py raft restore`"
     ),
-    Refusal.FILE_WITHOUT_LOG: (
+    Obstacle.FILE_WITHOUT_LOG: (
         "{name} comes from a node whose Raft log is not in {folder}, so they do not belong together. {how_to_load}"
     ),
-    Refusal.UNLOGGED_TABLES: (
+    Obstacle.UNLOGGED_TABLES: (
         "{name} holds tables that did not come through the log of this cluster, so the other nodes would not have "
         "them. Move the file aside, start the cluster without it, and then run: manage.py raft load FILE"
     ),
-    Refusal.UNLISTED: (
+    Obstacle.UNLISTED: (
         "{name} and {folder} are in a state from which no node starts ({situation}). Put back the files and settings "
         "of its last run. Or {move_aside}, and join the cluster or run `manage.py raft restore`"
     ),
 }
 
 
-def explain(refusal: Refusal, situation: Situation, config: NodeConfig, log: RaftLog | None, detail: str = "") -> str:
+def explain(
+    obstacle: Obstacle, situation: Situation, config: NodeConfig, log: RaftLog | None, detail: str = ""
+) -> str:
     """Return the message of a refusal.
 
     - ``situation`` is what was decided on.
@@ -70,7 +72,7 @@ def explain(refusal: Refusal, situation: Situation, config: NodeConfig, log: Raf
     - ``detail`` is the address of the peer that dialled, or SQLite's error.
     """
     name = config.name
-    return _TEXTS[refusal].format(
+    return _TEXTS[obstacle].format(
         name=name,
         folder=config.folder,
         address=config.address,

@@ -11,7 +11,7 @@ from ...raft.storage.log import RaftLog
 from ..api import NodeConfig
 from ..telemetry.releases import installed_release
 from . import members_file
-from .table import Log, Peers, Settings
+from .table import Caller, Log, Settings
 
 
 @runtime_checkable
@@ -104,11 +104,11 @@ def named_peers(config: NodeConfig) -> frozenset[str]:
     return frozenset(peers) - {config.address}
 
 
-def peers_state(config: NodeConfig, log: RaftLog, hello: Hello) -> Peers:
+def peers_state(config: NodeConfig, log: RaftLog, hello: Hello) -> Caller:
     """Return who has dialled this node, given the ``hello`` of a member of a running cluster."""
     cluster = log.get_meta(CLUSTER) or b""
     if not config.secret and hello.source not in log.members:
-        return Peers.CERTIFICATE
+        return Caller.CERTIFICATE
     if hello.cluster == cluster:
-        return Peers.SAME_CLUSTER
-    return Peers.SUCCESSOR if hello.facts.get(REPLACES) == cluster.hex() else Peers.OTHER_CLUSTER
+        return Caller.SAME_CLUSTER
+    return Caller.SUCCESSOR if hello.facts.get(REPLACES) == cluster.hex() else Caller.OTHER_CLUSTER

@@ -26,8 +26,8 @@ from ..api import NodeConfig
 from ..integrity.note import REPLACED, FileNote
 from . import adoption
 from .facts import sqlite_build
-from .gate import step_for, stored_log
-from .table import File, Step
+from .gate import course_for, stored_log
+from .table import Course, File
 
 NOT_BY_COPY = (
     "To restore a backup in a cluster, keep it elsewhere and run `manage.py raft load FILE`. If the files of all "
@@ -50,18 +50,18 @@ def open_machine(
     version supports.
     """
     remove_abandoned(config.folder, SCRATCH)
-    step = Step.RUN if suspect is not None or has_log else _first_step(config, note)
+    course = Course.RUN if suspect is not None or has_log else _first_course(config, note)
     aside = config.folder / f"replaced-{datetime.now(UTC):%Y%m%dT%H%M%S.%f}"
     is_kept = suspect is None and note.changed is None and note.known is not None
-    suspect = _prepare(config, note, step, aside) or suspect
-    if suspect is None and step is not Step.ADOPT and config.name.exists():
+    suspect = _prepare(config, note, course, aside) or suspect
+    if suspect is None and course is not Course.ADOPT and config.name.exists():
         note.begin()
     machine, damage = _open(config)
     try:
         _refuse_downgrade(config, machine)
         if not has_log:
-            step = _step_for_content(config, machine, is_suspect=bool(suspect or damage)) or step
-            _carry_out(config, note, machine, step, aside)
+            course = _course_for_content(config, machine, is_suspect=bool(suspect or damage)) or course
+            _carry_out(config, note, machine, course, aside)
     except BaseException:
         machine.close()
         raise
@@ -71,22 +71,22 @@ def open_machine(
     return machine, damage or suspect
 
 
-def _first_step(config: NodeConfig, note: FileNote) -> Step:
+def _first_course(config: NodeConfig, note: FileNote) -> Course:
     """Decide on the file before it is opened. If it is as the node left it, the driver's gate decides."""
     is_missing = not config.name.exists() or not config.name.stat().st_size
     if not is_missing and note.changed is None and note.touched is None:
-        return Step.RUN
+        return Course.RUN
     with stored_log(config) as log:
         if is_missing and log is not None:
             file = File.REBUILDABLE if leads_to_all(log) else File.GONE
         else:
             file = File.CHANGED if note.changed else File.TOUCHED if note.touched else File.KEPT
-        return step_for(config, log, file)
+        return course_for(config, log, file)
 
 
-def _prepare(config: NodeConfig, note: FileNote, step: Step, aside: Path) -> str | None:
+def _prepare(config: NodeConfig, note: FileNote, course: Course, aside: Path) -> str | None:
     """Do what must precede the opening of the file. Return why the file is suspect, or None."""
-    if step is Step.REBUILD:
+    if course is Course.REBUILD:
         logger.warning(
             "node %s: %s is gone, and is rebuilt from the log in %s. To start over, delete both",
             config.address,
@@ -94,9 +94,9 @@ def _prepare(config: NodeConfig, note: FileNote, step: Step, aside: Path) -> str
             config.folder,
         )
         note.lost = None if note.disputed else note.known
-    if step is Step.REBUILD or note.left == REPLACED:
+    if course is Course.REBUILD or note.left == REPLACED:
         adoption.set_wal_aside(config, aside)
-    return f"{note.changed or f'{config.name.name} is gone'}. {NOT_BY_COPY}" if step is Step.DISTRUST else None
+    return f"{note.changed or f'{config.name.name} is gone'}. {NOT_BY_COPY}" if course is Course.DISTRUST else None
 
 
 def _refuse_downgrade(config: NodeConfig, machine: StateMachine) -> None:
@@ -107,31 +107,31 @@ def _refuse_downgrade(config: NodeConfig, machine: StateMachine) -> None:
         )
 
 
-def _step_for_content(config: NodeConfig, machine: StateMachine, *, is_suspect: bool) -> Step | None:
+def _course_for_content(config: NodeConfig, machine: StateMachine, *, is_suspect: bool) -> Course | None:
     """Decide on an open file whose content did not come from this node's log. Return None for any other."""
     if machine.applied_index == 0:
         if machine.holds_tables() and not is_suspect:
             with stored_log(config) as log:
-                step_for(config, log, File.PLAIN)  # which runs as decided before, or is refused
+                course_for(config, log, File.PLAIN)  # which runs as decided before, or is refused
         return None
     if config.closed and is_suspect:
         return None
     if not config.closed and (config.folder / "log.sqlite3").exists():
         return None  # the driver compares the file with the log
     with stored_log(config) as log:
-        return None if log is not None and log.last_index else step_for(config, log, File.COPY)
+        return None if log is not None and log.last_index else course_for(config, log, File.COPY)
 
 
-def _carry_out(config: NodeConfig, note: FileNote, machine: StateMachine, step: Step, aside: Path) -> None:
-    match step:
-        case Step.ACCEPT:
+def _carry_out(config: NodeConfig, note: FileNote, machine: StateMachine, course: Course, aside: Path) -> None:
+    match course:
+        case Course.ACCEPT:
             adoption.accept(config, note, machine)
-        case Step.ADOPT:
+        case Course.ADOPT:
             adoption.adopt(config, note, machine, aside)
-        case Step.ADOPT_COPY:
+        case Course.ADOPT_COPY:
             adoption.adopt_copy(config, machine)
             note.compared()
-        case Step.SET_ASIDE:
+        case Course.SET_ASIDE:
             _keep_content(config, aside)
 
 
@@ -198,7 +198,7 @@ def _open(config: NodeConfig) -> tuple[StateMachine, str | None]:
                 f"member: the cluster uses SQLite {build}"
             ) from error
         with stored_log(config) as log:
-            step_for(config, log, File.DAMAGED, str(error))  # which is set aside, or refused
+            course_for(config, log, File.DAMAGED, str(error))  # which is set aside, or refused
         aside = _set_aside(config.name)
         return make(), f"SQLite could not use its database file, which has been moved to {aside}: {error}"
 

@@ -76,7 +76,7 @@ class Settings(Enum):
     """This machine has joined the followed cluster, or is told to."""
 
 
-class Peers(Enum):
+class Caller(Enum):
     """Who has dialled this node as a member of their running cluster, and has authenticated."""
 
     SILENT = auto()
@@ -91,7 +91,7 @@ class Peers(Enum):
     """A node that the log does not list, with only a certificate. It may have been removed, and keeps that."""
 
 
-class Step(Enum):
+class Course(Enum):
     """What a node does that may start."""
 
     RUN = auto()
@@ -112,7 +112,7 @@ class Step(Enum):
     """Keep the file's content aside, and then do the same."""
 
 
-class Refusal(Enum):
+class Obstacle(Enum):
     """Why a node does not start, or stops serving."""
 
     OWN_CLUSTER = auto()
@@ -134,7 +134,7 @@ class Situation(NamedTuple):
     log: Log
     file: File
     settings: Settings
-    peers: Peers = Peers.SILENT
+    peers: Caller = Caller.SILENT
 
 
 class Row(NamedTuple):
@@ -143,8 +143,8 @@ class Row(NamedTuple):
     logs: Collection[Log]
     files: Collection[File]
     settings: Collection[Settings]
-    peers: Collection[Peers]
-    decision: Step | Refusal
+    peers: Collection[Caller]
+    decision: Course | Obstacle
 
     def covers(self, situation: Situation) -> bool:
         """Return whether this row decides the situation."""
@@ -152,7 +152,7 @@ class Row(NamedTuple):
         return log in self.logs and file in self.files and settings in self.settings and peers in self.peers
 
 
-_ANY_FILE, _ANY_SETTINGS, _SILENT = tuple(File), tuple(Settings), (Peers.SILENT,)
+_ANY_FILE, _ANY_SETTINGS, _SILENT = tuple(File), tuple(Settings), (Caller.SILENT,)
 _NO_OTHERS = (Settings.STANDALONE, Settings.SOLE)
 _OTHERS = tuple(each for each in Settings if each not in _NO_OTHERS)
 _STAYS_ALONE = (*_NO_OTHERS, Settings.FOLLOWS_OWN)
@@ -165,54 +165,54 @@ _INTACT = (File.KEPT, File.PLAIN)
 def _only_copy(log: Log, settings: Collection[Settings]) -> list[Row]:
     """Return the rows of a node that has no other member to compare its file with, or to copy from."""
     return [
-        Row([log], _INTACT, settings, _SILENT, Step.RUN),
-        Row([log], [File.TOUCHED], settings, _SILENT, Step.ACCEPT),
-        Row([log], [File.CHANGED], settings, _SILENT, Step.ADOPT),
-        Row([log], [File.REBUILDABLE], settings, _SILENT, Step.REBUILD),
-        Row([log], [File.GONE], settings, _SILENT, Refusal.FILE_GONE),
-        Row([log], [File.DAMAGED], settings, _SILENT, Refusal.FILE_DAMAGED),
+        Row([log], _INTACT, settings, _SILENT, Course.RUN),
+        Row([log], [File.TOUCHED], settings, _SILENT, Course.ACCEPT),
+        Row([log], [File.CHANGED], settings, _SILENT, Course.ADOPT),
+        Row([log], [File.REBUILDABLE], settings, _SILENT, Course.REBUILD),
+        Row([log], [File.GONE], settings, _SILENT, Obstacle.FILE_GONE),
+        Row([log], [File.DAMAGED], settings, _SILENT, Obstacle.FILE_DAMAGED),
     ]
 
 
 def _one_of_several(logs: Collection[Log], settings: Collection[Settings]) -> list[Row]:
     """Return the rows of a node whose file must be the same as the other members'."""
     return [
-        Row(logs, [File.KEPT, File.TOUCHED], settings, _SILENT, Step.RUN),
-        Row(logs, [File.CHANGED, File.GONE], settings, _SILENT, Step.DISTRUST),
-        Row(logs, [File.REBUILDABLE], settings, _SILENT, Step.REBUILD),
-        Row(logs, [File.DAMAGED, File.COPY], settings, _SILENT, Step.SET_ASIDE),
-        Row(logs, [File.PLAIN], settings, _SILENT, Refusal.UNLOGGED_TABLES),
+        Row(logs, [File.KEPT, File.TOUCHED], settings, _SILENT, Course.RUN),
+        Row(logs, [File.CHANGED, File.GONE], settings, _SILENT, Course.DISTRUST),
+        Row(logs, [File.REBUILDABLE], settings, _SILENT, Course.REBUILD),
+        Row(logs, [File.DAMAGED, File.COPY], settings, _SILENT, Course.SET_ASIDE),
+        Row(logs, [File.PLAIN], settings, _SILENT, Obstacle.UNLOGGED_TABLES),
     ]
 
 
-def _when_dialled(logs: Collection[Log], peers: Collection[Peers], decision: Step | Refusal) -> Row:
+def _when_dialled(logs: Collection[Log], peers: Collection[Caller], decision: Course | Obstacle) -> Row:
     return Row(logs, [File.KEPT], _ANY_SETTINGS, peers, decision)
 
 
 ROWS = (
     *_only_copy(Log.EMPTY, _NO_OTHERS),
-    Row([Log.EMPTY], [File.COPY], [Settings.STANDALONE], _SILENT, Step.ADOPT_COPY),
-    Row([Log.EMPTY], [File.COPY], [Settings.SOLE], _SILENT, Refusal.FILE_WITHOUT_LOG),
-    Row([Log.LOST], _ANY_FILE, _NO_OTHERS, _SILENT, Refusal.LOG_LOST),
+    Row([Log.EMPTY], [File.COPY], [Settings.STANDALONE], _SILENT, Course.ADOPT_COPY),
+    Row([Log.EMPTY], [File.COPY], [Settings.SOLE], _SILENT, Obstacle.FILE_WITHOUT_LOG),
+    Row([Log.LOST], _ANY_FILE, _NO_OTHERS, _SILENT, Obstacle.LOG_LOST),
     *_one_of_several(_NO_LOG, _OTHERS),
-    Row([Log.UNMOUNTED], [File.KEPT], [Settings.SOLE], _SILENT, Refusal.NO_DATA),
-    Row([Log.UNMOUNTED], [File.KEPT], [Settings.STANDALONE, *_OTHERS], _SILENT, Step.RUN),
+    Row([Log.UNMOUNTED], [File.KEPT], [Settings.SOLE], _SILENT, Obstacle.NO_DATA),
+    Row([Log.UNMOUNTED], [File.KEPT], [Settings.STANDALONE, *_OTHERS], _SILENT, Course.RUN),
     *_only_copy(Log.ALONE, _STAYS_ALONE),
-    Row([Log.ALONE], _INTACT, _GROWS, _SILENT, Step.AWAIT_PEERS),
-    Row([Log.ALONE], [each for each in File if each not in _INTACT], _GROWS, _SILENT, Refusal.OWN_CLUSTER),
-    Row([Log.ALONE], _ANY_FILE, _JOINS, _SILENT, Refusal.OWN_CLUSTER),
+    Row([Log.ALONE], _INTACT, _GROWS, _SILENT, Course.AWAIT_PEERS),
+    Row([Log.ALONE], [each for each in File if each not in _INTACT], _GROWS, _SILENT, Obstacle.OWN_CLUSTER),
+    Row([Log.ALONE], _ANY_FILE, _JOINS, _SILENT, Obstacle.OWN_CLUSTER),
     *_only_copy(Log.LAST, _ANY_SETTINGS),
     *_one_of_several(_SEVERAL, _ANY_SETTINGS),
-    Row([Log.OTHER_ADDRESS], _ANY_FILE, _ANY_SETTINGS, _SILENT, Refusal.OTHER_ADDRESS),
-    Row([Log.OTHER_FOUNDERS], _ANY_FILE, _ANY_SETTINGS, _SILENT, Refusal.OTHER_FOUNDERS),
-    _when_dialled([Log.ALONE], [each for each in Peers if each is not Peers.SILENT], Refusal.CLAIMED),
-    _when_dialled([Log.GROWN], [Peers.OTHER_CLUSTER], Refusal.CLAIMED),
-    _when_dialled([Log.LAST, Log.GROWN, Log.MEMBER], [Peers.SUCCESSOR], Refusal.CLAIMED),
-    _when_dialled([Log.LAST, Log.GROWN, Log.MEMBER], [Peers.SAME_CLUSTER, Peers.CERTIFICATE], Step.RUN),
-    _when_dialled([Log.LAST, Log.MEMBER], [Peers.OTHER_CLUSTER], Step.RUN),
+    Row([Log.OTHER_ADDRESS], _ANY_FILE, _ANY_SETTINGS, _SILENT, Obstacle.OTHER_ADDRESS),
+    Row([Log.OTHER_FOUNDERS], _ANY_FILE, _ANY_SETTINGS, _SILENT, Obstacle.OTHER_FOUNDERS),
+    _when_dialled([Log.ALONE], [each for each in Caller if each is not Caller.SILENT], Obstacle.CLAIMED),
+    _when_dialled([Log.GROWN], [Caller.OTHER_CLUSTER], Obstacle.CLAIMED),
+    _when_dialled([Log.LAST, Log.GROWN, Log.MEMBER], [Caller.SUCCESSOR], Obstacle.CLAIMED),
+    _when_dialled([Log.LAST, Log.GROWN, Log.MEMBER], [Caller.SAME_CLUSTER, Caller.CERTIFICATE], Course.RUN),
+    _when_dialled([Log.LAST, Log.MEMBER], [Caller.OTHER_CLUSTER], Course.RUN),
 )
 
 
-def decide(situation: Situation) -> Step | Refusal:
+def decide(situation: Situation) -> Course | Obstacle:
     """Return the decision of the row that covers the situation. Without such a row, refuse."""
-    return next((row.decision for row in ROWS if row.covers(situation)), Refusal.UNLISTED)
+    return next((row.decision for row in ROWS if row.covers(situation)), Obstacle.UNLISTED)

@@ -10,47 +10,47 @@ from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.start.gate import check_before_folder
 from django_raftsqlite.node.start.refusals import explain
-from django_raftsqlite.node.start.table import ROWS, File, Log, Peers, Refusal, Settings, Situation, Step, decide
+from django_raftsqlite.node.start.table import ROWS, Caller, Course, File, Log, Obstacle, Settings, Situation, decide
 from django_raftsqlite.node.telemetry.releases import RELEASE_FILE
 
-ALL = [Situation(*states) for states in product(Log, File, Settings, Peers)]
-STARTS = [each for each in ALL if isinstance(decide(each), Step)]
+ALL = [Situation(*states) for states in product(Log, File, Settings, Caller)]
+STARTS = [each for each in ALL if isinstance(decide(each), Course)]
 NAMES_OTHERS = {Settings.FOUNDERS, Settings.JOIN, Settings.FOLLOWS_FOUNDERS, Settings.FOLLOWS_OTHER}
 
 
 def test_one_row_decides_each_situation_or_else_it_is_refused():
     for situation in ALL:
         listed = [row.decision for row in ROWS if row.covers(situation)]
-        assert (listed or [Refusal.UNLISTED]) == [decide(situation)], situation
-    assert {decide(each) for each in ALL} == {*Step, *Refusal}
+        assert (listed or [Obstacle.UNLISTED]) == [decide(situation)], situation
+    assert {decide(each) for each in ALL} == {*Course, *Obstacle}
 
 
 def test_a_node_that_was_always_alone_serves_neither_beside_named_nodes_nor_once_it_is_dialled():
     for situation in STARTS:
         if situation.log is Log.ALONE:
-            assert situation.peers is Peers.SILENT, situation
-            assert situation.settings not in NAMES_OTHERS or decide(situation) is Step.AWAIT_PEERS, situation
+            assert situation.peers is Caller.SILENT, situation
+            assert situation.settings not in NAMES_OTHERS or decide(situation) is Course.AWAIT_PEERS, situation
 
 
 def test_only_a_node_without_other_members_trusts_a_file_that_its_log_did_not_make():
     for situation in STARTS:
-        if decide(situation) in {Step.ACCEPT, Step.ADOPT, Step.ADOPT_COPY} or situation.file is File.PLAIN:
+        if decide(situation) in {Course.ACCEPT, Course.ADOPT, Course.ADOPT_COPY} or situation.file is File.PLAIN:
             assert situation.log in {Log.EMPTY, Log.ALONE, Log.LAST}, situation
         if situation.file in {File.CHANGED, File.GONE, File.DAMAGED, File.COPY}:
-            assert decide(situation) is not Step.RUN, situation
+            assert decide(situation) is not Course.RUN, situation
 
 
 def test_a_node_that_is_not_listed_and_has_only_a_certificate_stops_no_member_of_several():
     for log, settings in product([Log.LAST, Log.GROWN, Log.MEMBER], Settings):
-        assert decide(Situation(log, File.KEPT, settings, Peers.CERTIFICATE)) is Step.RUN
+        assert decide(Situation(log, File.KEPT, settings, Caller.CERTIFICATE)) is Course.RUN
 
 
 @pytest.mark.parametrize("settings", Settings)
 def test_a_new_project_starts_with_any_settings(settings):
-    assert decide(Situation(Log.EMPTY, File.KEPT, settings)) is Step.RUN
+    assert decide(Situation(Log.EMPTY, File.KEPT, settings)) is Course.RUN
 
 
-@pytest.mark.parametrize("refusal", Refusal)
+@pytest.mark.parametrize("refusal", Obstacle)
 def test_a_refusal_names_the_place_and_what_to_type(refusal):
     config = NodeConfig(Path("/data/db.sqlite3"), "a:1", ("a:1",))
     text = explain(refusal, ALL[0], config, None, "b:1")
@@ -84,8 +84,8 @@ def as_markdown(row):
             return "not " + ", ".join(each.name for each in kind if each not in states)
         return ", ".join(each.name for each in states)
 
-    decision = ("refuse: " if isinstance(row.decision, Refusal) else "") + row.decision.name
-    cells = [*map(cell, row[:4], (Log, File, Settings, Peers)), decision]
+    decision = ("refuse: " if isinstance(row.decision, Obstacle) else "") + row.decision.name
+    cells = [*map(cell, row[:4], (Log, File, Settings, Caller)), decision]
     return f"| {' | '.join(cells)} |".lower().replace("_", " ")
 
 
