@@ -115,10 +115,9 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         super().__init__(settings_dict, alias)
 
     def _answer_as_postgresql(self) -> None:
-        from .postgresql import compiler, features, operations, schema  # noqa: PLC0415 - only for this alias
+        from .postgresql import features, operations, schema  # noqa: PLC0415 - only for this alias
         from .postgresql.expressions import text  # noqa: PLC0415
 
-        compiler.extend_to_libraries()
         self.compatibility = "postgresql"
         self.features_class = features.DatabaseFeatures
         self.ops_class = operations.DatabaseOperations

@@ -10,7 +10,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.db.backends.base.validation import BaseDatabaseValidation
 
-from .checks import caches, compatibility, contrib, libraries, migrations, moving, node, settings, site
+from .checks import caches, compatibility, contrib, libraries, migrations, moving, node, plain_schemas, settings, site
 from .configuration import TEST, Configuration, configure, find_problems
 from .consistency import reads
 from .node.start.members_file import is_alone
@@ -69,6 +69,7 @@ def check_settings(
     found += site.of_uploads(configurations)
     found += compatibility.of_constraints(configurations)
     found += compatibility.of_decimals(configurations)
+    found += plain_schemas.of_models(configurations)
     found += contrib.of_models(configurations)
     return [*found, *caches.of_caches(), *site.of_middleware(configurations)]
 

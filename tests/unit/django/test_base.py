@@ -42,6 +42,11 @@ from tests.support.row_locks import prefer_the_lease
 pytestmark = [pytest.mark.usefixtures("database"), pytest.mark.setups("postgresql", "sqlite")]
 
 
+def settings_with(options: dict[str, Any]) -> dict[str, Any]:
+    """Return the test database's settings with only these options, and its setup."""
+    return {**connection.settings_dict, "OPTIONS": {"compatibility": connection.compatibility, **options}}
+
+
 def texts() -> list[str]:
     return list(Event.objects.values_list("text", flat=True))
 
@@ -580,10 +585,7 @@ def test_the_node_tells_its_status() -> None:
 
 
 def test_init_commands_run_on_every_connection() -> None:
-    settings = {
-        **connection.settings_dict,
-        "OPTIONS": {"init_command": "PRAGMA cache_size=-1234; PRAGMA synchronous=1"},
-    }
+    settings = settings_with({"init_command": "PRAGMA cache_size=-1234; PRAGMA synchronous=1"})
     wrapper = DatabaseWrapper(settings, "second")
     try:
         with wrapper.cursor() as cursor:
@@ -612,7 +614,7 @@ def test_slow_statements_are_logged_where_the_settings_say_so(
     for options, logged in (({}, []), ({"slow_statement": 1e-9}, ["BEGIN", "SELECT 1", "COMMIT"])):
 
         def ask(options: dict[str, Any] = options) -> None:
-            wrapper = DatabaseWrapper({**connection.settings_dict, "OPTIONS": options}, "default")
+            wrapper = DatabaseWrapper(settings_with(options), "default")
             try:
                 wrapper.ensure_connection()
                 caplog.clear()
@@ -631,7 +633,7 @@ def test_slow_statements_are_logged_where_the_settings_say_so(
 @pytest.mark.slow
 def test_with_a_transaction_mode_the_first_statement_takes_the_lease(elsewhere) -> None:
     Account.objects.create(name="wanted", balance=0)
-    settings = {**connection.settings_dict, "OPTIONS": {"transaction_mode": "IMMEDIATE"}}
+    settings = settings_with({"transaction_mode": "IMMEDIATE", "isolation_level": "serializable"})
     wrapper = DatabaseWrapper(settings, "second")
 
     def other_writer() -> None:
