@@ -108,7 +108,7 @@ class ClockFile(NodePart):
     """The keeper of the file that carries the log time over to the next hosting process.
 
     Within one boot, the new process continues exactly. After a reboot, or without a file, the log time is not
-    :attr:`~.LogTime.known` until :meth:`learn` finds one of these:
+    ``known`` until :meth:`learn` finds one of these:
 
     - A member that knows the time. So one machine that boots with a wrong wall clock expires nothing early.
     - A majority in which nobody knows it, and which this node leads. The latest of their estimates then counts.
