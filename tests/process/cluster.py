@@ -32,6 +32,8 @@ SECRET = "a secret for the tests, long enough"
 WORKER = "tests.process.worker"
 START_TIMEOUT = 30.0
 LOG_TAIL = 60
+FOLLOWERS = {"cache": 100, "files": 200}
+"""The databases that :mod:`.stores_settings` adds, with the offsets of their ports."""
 
 
 class ProcessEnded(Exception):
@@ -343,9 +345,13 @@ class ClusterNode:
         for site in self._sites:
             site.close()
 
-    def status(self) -> dict[str, Any] | None:
+    def file_of(self, alias: str) -> Path:
+        """Return the file of the default database, or of one that follows it."""
+        return self.name if alias == "default" else self.name.with_stem(f"{self.name.stem}-{alias}")
+
+    def status(self, alias: str = "default") -> dict[str, Any] | None:
         """Return the node's status, or None if no process hosts the node or the request fails."""
-        node = attach_node(self.config)
+        node = attach_node(self.config if alias == "default" else replace(self.config, name=self.file_of(alias)))
         if node is None:
             return None
         try:
@@ -373,19 +379,31 @@ class Cluster:
     """The members of one cluster, with files under ``folder``. The creator must always call :meth:`destroy`.
 
     ``hosts`` are the addresses on which the members listen, by default 127.0.0.1. The processes run ``module``.
+    With ``stores``, they also have a cache and uploads, whose databases follow the default one.
     """
 
     def __init__(
-        self, folder: Path, size: int = 3, *, hosts: Sequence[str] | None = None, module: str = WORKER, **options: Any
+        self,
+        folder: Path,
+        size: int = 3,
+        *,
+        hosts: Sequence[str] | None = None,
+        module: str = WORKER,
+        stores: bool = False,
+        **options: Any,
     ) -> None:
         self.folder = folder
         where = hosts or ["127.0.0.1"] * size
-        self.peers = [f"{host}:{port}" for host, port in zip(where, free_ports(size), strict=True)]
+        ports = free_ports(size, list(FOLLOWERS.values()) if stores else [])
+        self.peers = [f"{host}:{port}" for host, port in zip(where, ports, strict=True)]
         folder.mkdir(parents=True, exist_ok=True)
         self.nodes = [
             ClusterNode(index, folder / f"node{index}", address, self.peers, options, module=module)
             for index, address in enumerate(self.peers)
         ]
+        if stores:
+            for node in self.nodes:
+                node.environment["DJANGO_SETTINGS_MODULE"] = "tests.process.stores_settings"
 
     def destroy(self) -> None:
         """Kill all processes of all members."""

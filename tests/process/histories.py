@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Callable, Iterable
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
-from django.db import OperationalError, connection, transaction
+from django.db import OperationalError, connection, connections, transaction
 from django.db.models import F, Value
 from django.db.models.functions import Concat
 from ledger.models import Account, Entry, Event, Series
@@ -37,13 +37,19 @@ lasts, and of operations before which the connection is closed.
 SURELY_NOT = (TransactionConflict, Unavailable, LeaseTimeout, HostLost)
 """The errors that, according to the documentation, guarantee that nothing was executed."""
 
-LINEARIZABLE = ("current", "leader")
+LINEARIZABLE = (None, "current", "leader")
+"""The levels at which no read is older than an acknowledged write. None is the default level."""
 
 Add = Callable[[str, str], None]
 
 
 class Undone(Exception):
     """The exception with which the load deliberately rolls back a transaction or savepoint."""
+
+
+def at_level(level: Level | None, using: str | None = None) -> AbstractContextManager[object]:
+    """Return a block that reads at ``level``. With None, the code names no level, as most of a site's code does."""
+    return nullcontext() if level is None else reads(level, using=using)
 
 
 def read_list(key: str) -> list[str]:
@@ -90,7 +96,7 @@ class Histories:
         """
         if rng.random() < RECONNECTED:
             connection.close()
-        if not self._connected(text):
+        if not self.connected(text):
             return
         kind = rng.choices([self._statement, self._transaction, self._look, self._move, self._audit], [3, 5, 3, 2, 1])
         for attempt in range(ATTEMPTS):
@@ -100,14 +106,14 @@ class Histories:
 
     def read(self, text: str, rng: random.Random) -> None:
         """Run one read-only operation. A thread that never writes keeps running while the writers are blocked."""
-        if self._connected(text):
+        if self.connected(text):
             rng.choices([self._look, self._audit], [3, 1])[0](text, rng)
 
     def follow(self, text: str, rng: random.Random) -> None:
-        """Read at the level "current" for a while, often enough to keep the node's read lease."""
+        """Read at the default level for a while, often enough to keep the node's read lease."""
         for number in range(40):
-            if self._connected(text):
-                self._look(f"{text}.{number}", rng, "current")
+            if self.connected(text):
+                self._look(f"{text}.{number}", rng, [None])
             self._pause(0.03)
 
     def append(self, text: str, padding: int) -> bool:
@@ -122,20 +128,20 @@ class Histories:
                 _add("in no list", random.Random(text).randbytes(padding // 2).hex())
             acknowledged = True
 
-        if self._connected(text):
-            self._run(text, [Append(key, text)], run, how=f"with {padding} bytes")
+        if self.connected(text):
+            self.run(text, [Append(key, text)], run, how=f"with {padding} bytes")
         return acknowledged
 
-    def _connected(self, text: str) -> bool:
+    def connected(self, text: str, alias: str = "default") -> bool:
         """Connect if necessary, and return whether the connection is open.
 
         Connecting executes nothing, and fails with a generic OperationalError while the host is suspended.
         """
-        if connection.connection is not None:
+        if connections[alias].connection is not None:
             return True
         name = self._recorder.invoke(text.split(".")[1], [], how="connect")
         try:
-            connection.ensure_connection()
+            connections[alias].ensure_connection()
         except OperationalError as error:
             self._recorder.complete(name, "failed", detail=f"no connection: {error}")
             self._pause(PAUSE_AFTER_FAILURE)
@@ -143,7 +149,7 @@ class Histories:
         self._recorder.complete(name, "ok")
         return True
 
-    def _run(
+    def run(
         self, text: str, steps: list[Step], action: Callable[[dict[int, Any]], None], *, stale: bool = False, how: str
     ) -> bool:
         """Run and record ``action``, and return whether a conflict calls for another attempt.
@@ -172,9 +178,13 @@ class Histories:
             self._pause(PAUSE_AFTER_FAILURE)
         return False
 
+    def seconds(self) -> float:
+        """Return the time since era 0 began."""
+        return (time.monotonic_ns() - self._started) / 1e9
+
     def _keys(self, rng: random.Random, number: int) -> list[str]:
         """Return ``number`` random keys that are currently in use."""
-        return rng.sample(keys_at((time.monotonic_ns() - self._started) / 1e9), number)
+        return rng.sample(keys_at(self.seconds()), number)
 
     # Kinds of work ----------------------------------------------------------------------------------------
 
@@ -182,7 +192,7 @@ class Histories:
         """Append one value in autocommit mode."""
         (key,) = self._keys(rng, 1)
         value = f"{text}.0"
-        return self._run(text, [Append(key, value)], lambda answers: _append(key, value), how="autocommit")
+        return self.run(text, [Append(key, value)], lambda answers: _append(key, value), how="autocommit")
 
     def _transaction(self, text: str, rng: random.Random) -> bool:
         """Read and append to random keys in one transaction.
@@ -216,13 +226,13 @@ class Histories:
                     steps.append(Append(key, value, undone=True))
                     actions.append(lambda answers, k=key, v=value: _append_and_undo(k, v, add))
         fate = rng.random()
-        level: Level = "leader" if rng.random() < 0.2 else "local"
-        stale = level != "leader" and not any(isinstance(step, Append) for step in steps)
+        level: Level | None = rng.choice([None, None, "leader", "local", "local"])
+        stale = level not in LINEARIZABLE and not any(isinstance(step, Append) for step in steps)
 
         creates = rng.random() < 0.5
 
         def run(answers: dict[int, Any]) -> None:
-            with reads(level), transaction.atomic():
+            with at_level(level), transaction.atomic():
                 created = Entry.objects.create(series="in no list", value=text) if creates else None
                 for n, action in enumerate(actions):
                     action(answers)
@@ -232,22 +242,20 @@ class Histories:
                 if fate > 1 - ABORTED:
                     raise Undone
 
-        return self._run(text, steps, run, stale=stale, how=f"atomic: {', '.join(hows)}")
+        return self.run(text, steps, run, stale=stale, how=f"atomic: {', '.join(hows)}")
 
-    def _look(self, text: str, rng: random.Random, chosen: Level | None = None) -> bool:
+    def _look(self, text: str, rng: random.Random, levels: Sequence[Level | None] = (None, *LEVELS)) -> bool:
         """Read one list, or several from one snapshot, by default at a random and possibly stale read level."""
         keys = self._keys(rng, rng.choice([1, 1, 3, 6]))
-        level: Level = chosen or rng.choice(LEVELS)
+        level = rng.choice(levels)
 
         def run(answers: dict[int, Any]) -> None:
-            block: AbstractContextManager[object] = transaction.atomic() if len(keys) > 1 else reads(level)
-            with reads(level), block:
+            block: AbstractContextManager[object] = transaction.atomic() if len(keys) > 1 else nullcontext()
+            with at_level(level), block:
                 for place, key in enumerate(keys):
                     answers[place] = read_list(key)
 
-        return self._run(
-            text, [Read(key) for key in keys], run, stale=level not in LINEARIZABLE, how=f"reads {level}"
-        )
+        return self.run(text, [Read(key) for key in keys], run, stale=level not in LINEARIZABLE, how=f"reads {level}")
 
     def _move(self, text: str, rng: random.Random) -> bool:
         """Transfer money, and record the transfer as an event in the same transaction."""
@@ -268,18 +276,18 @@ class Histories:
                     raise Undone
 
         how = f"{NOTE}{text} {'locked' if locked else 'plain'}"
-        return self._run(text, [Transfer(source, target, amount)], run, how=how)
+        return self.run(text, [Transfer(source, target, amount)], run, how=how)
 
     def _audit(self, text: str, rng: random.Random) -> bool:
         """Read all balances, with one statement or with several statements on one snapshot."""
-        level: Level = rng.choice(LEVELS)
+        level: Level | None = rng.choice([None, *LEVELS])
         at_once = rng.random() < 0.5
 
         def run(answers: dict[int, Any]) -> None:
-            with reads(level):
+            with at_level(level):
                 answers[0] = balances() if at_once else _balances_one_by_one()
 
-        return self._run(text, [Audit()], run, stale=level not in LINEARIZABLE, how=f"audit {level}")
+        return self.run(text, [Audit()], run, stale=level not in LINEARIZABLE, how=f"audit {level}")
 
 
 def _add(key: str, value: str) -> None:

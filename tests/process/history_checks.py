@@ -6,11 +6,23 @@ import time
 from collections import Counter
 from dataclasses import replace
 
-from tests.support.history import Audit, Operation, Read, Transfer, check_bank, check_lists, report
+from tests.support.history import (
+    Anomaly,
+    Audit,
+    Get,
+    Operation,
+    Put,
+    Read,
+    Transfer,
+    check_bank,
+    check_lists,
+    check_registers,
+    report,
+)
 
 from .chaos import Chaos
 from .cluster import Cluster, Worker, check_files, until_accepted
-from .keys import NOTE
+from .keys import NOTE, STORES, store_of
 
 ACCOUNTS = 6
 OPENING_BALANCE = 1000
@@ -27,6 +39,40 @@ def check_history(chaos: Chaos, keys: list[str], state: dict[str, object]) -> No
     anomalies = check_lists([*history, *final]) + check_money(chaos.cluster, history)
     assert not anomalies, report(anomalies)
     check_files_at_rest(chaos.cluster)
+
+
+def check_stores(chaos: Chaos) -> None:
+    """Check that no read of a row, the cache, a session or an upload was older than an acknowledged write."""
+    anomalies = find_in_stores(chaos)
+    assert not anomalies, report(anomalies)
+    done = Counter(_described(operation) for operation in _of_stores(chaos) if operation.outcome == "ok")
+    print(f"acknowledged in the stores: {dict(sorted(done.items()))}")
+    expected = {f"{store} {what}" for store in STORES for what in ("put", "delete", "hit", "miss")}
+    assert done.keys() == expected, f"never acknowledged: {expected - done.keys()}"
+
+
+def find_in_stores(chaos: Chaos) -> list[Anomaly]:
+    """Return the anomalies of the stores' history, which ends with what each process reads now."""
+    history = _of_stores(chaos)
+    keys = sorted({operation.steps[0].key for operation in history})
+    return check_registers([*history, *(each for worker in chaos.processes() for each in _got(worker, keys))])
+
+
+def _of_stores(chaos: Chaos) -> list[Operation]:
+    return [each for each in chaos.history() if any(isinstance(step, Put | Get) for step in each.steps)]
+
+
+def _got(worker: Worker, keys: list[str]) -> list[Operation]:
+    name, invoked = f"final of {worker.pid}", time.monotonic_ns()
+    found = until_accepted(name, lambda: worker.call("registers", keys=keys, wait=60), "Unavailable")
+    completed = time.monotonic_ns()
+    return [Operation(name, name, name, invoked, completed, "ok", (Get(*each),)) for each in found.items()]
+
+
+def _described(operation: Operation) -> str:
+    (step,) = operation.steps
+    with_value, without = ("put", "delete") if isinstance(step, Put) else ("hit", "miss")
+    return f"{store_of(step.key)} {without if step.value is None else with_value}"
 
 
 def check_files_at_rest(cluster: Cluster) -> None:

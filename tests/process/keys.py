@@ -11,6 +11,10 @@ ERA = 4.0
 TEXTS, ROWS = 3, 3
 """The number of keys of each shape that are in use at a time."""
 
+STORES = ("row", "cache", "session", "upload")
+REGISTERS = 2
+"""The number of keys with a single value that are in use at a time, in each store."""
+
 NOTE = "moved "
 """The prefix of the text of a transfer's event."""
 
@@ -19,6 +23,16 @@ def keys_at(seconds: float) -> list[str]:
     """Return the keys that are in use ``seconds`` after the start of the load."""
     era = int(seconds / ERA)
     return [f"t{era}.{n}" for n in range(TEXTS)] + [f"r{era}.{n}" for n in range(ROWS)]
+
+
+def registers_at(seconds: float, store: str) -> list[str]:
+    """Return the keys of a store that are written ``seconds`` after the start of the load."""
+    return [f"{store}-{int(seconds / ERA)}-{n}" for n in range(REGISTERS)]
+
+
+def store_of(key: str) -> str:
+    """Return the store that has a key of :func:`registers_at`."""
+    return key.partition("-")[0]
 
 
 def keys_until(seconds: float) -> list[str]:

@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterable, Sequence
 
 from .chaos import Chaos
-from .cluster import Cluster, ClusterNode, RemoteError, Worker, wait_until
+from .cluster import FOLLOWERS, Cluster, ClusterNode, RemoteError, Worker, wait_until
 from .namespaces import Namespaces
 
 BASIC_FAULTS = ("isolate", "deafen", "mute", "bridge", "loss", "slow_link", "remove_while_cut_off")
@@ -34,6 +34,8 @@ RECOVERY_SECONDS = 120.0
 
 LARGE_WRITE_BYTES = 1_000_000
 
+ALIASES = ("default", *FOLLOWERS)
+
 Link = tuple[ClusterNode, ClusterNode]
 
 
@@ -49,6 +51,7 @@ class NetworkChaos(Chaos):
 
     def __init__(self, cluster: Cluster, rng: random.Random, network: Namespaces) -> None:
         kinds = {"recorded": (2, 2, 2), "looking": (1, 1, 1), "following": (1, 1, 1)}
+        kinds |= {"storing": (1, 1, 1), "peeking": (1, 1, 1)}
         super().__init__(cluster, rng, kinds, guests=True)
         self._network = network
 
@@ -173,9 +176,10 @@ class NetworkChaos(Chaos):
                 every=0.2,
             )
         victim.destroy()
-        shutil.rmtree(f"{victim.name}.raft")
+        for alias in ALIASES:
+            shutil.rmtree(f"{victim.file_of(alias)}.raft")
         if self._rng.random() < 0.5:  # The manual also deletes the database; the node's message does not.
-            for path in victim.folder.glob(f"{victim.name.name}*"):
+            for path in victim.folder.glob(f"{victim.name.stem}*{victim.name.suffix}*"):
                 path.unlink()
         victim.settings["OPTIONS"] |= {"peers": None, "join": [node.address for node in others]}
         self._drop(self._links("isolate", victim))
@@ -218,13 +222,14 @@ class NetworkChaos(Chaos):
 
     def _all_vote(self) -> bool:
         return all(
-            [member["role"] in ("leader", "follower") for member in _members(node).values()] == [True] * 3
+            [member["role"] in ("leader", "follower") for member in _members(node, alias).values()] == [True] * 3
             for node in self.cluster
+            for alias in ALIASES
         )
 
 
-def _members(node: ClusterNode) -> dict[str, dict[str, object]]:
-    return {member["address"]: member for member in (node.status() or {"members": []})["members"]}
+def _members(node: ClusterNode, alias: str = "default") -> dict[str, dict[str, object]]:
+    return {member["address"]: member for member in (node.status(alias) or {"members": []})["members"]}
 
 
 def _alone(node: ClusterNode) -> bool:

@@ -7,19 +7,24 @@ import random
 import pytest
 
 from .chaos import Chaos
-from .cluster import Cluster, check_files
+from .cluster import check_files
+from .conftest import NewCluster
+from .history_checks import check_stores
 
 
 @pytest.mark.quick
 @pytest.mark.timeout(1200)
 @pytest.mark.setups("postgresql", "sqlite")
 def test_acknowledged_writes_are_there_exactly_once_on_every_node(
-    cluster: Cluster, rng: random.Random, soak_seconds: float
+    new_cluster: NewCluster, rng: random.Random, soak_seconds: float
 ) -> None:
     """An acknowledged write is on the disks of a majority, and is applied exactly once whoever died meanwhile;
-    one that was refused is nowhere; every node's file is the same, and sound."""
+    one that was refused is nowhere; every node's file is the same, and sound. No read of a row, the cache, a
+    session or an upload is older than an acknowledged write."""
+    cluster = new_cluster(stores=True)
+    cluster.start()
     cluster[0].call("open_accounts", number=2)
-    chaos = Chaos(cluster, rng, {"insert": (2, 2, 2), "bump": (1, 1, 0)})
+    chaos = Chaos(cluster, rng, {"insert": (2, 2, 2), "bump": (1, 1, 0), "storing": (1, 1, 1), "peeking": (1, 1, 1)})
     chaos.start()
     chaos.kill_at_random(soak_seconds)
     chaos.kill_all()
@@ -46,3 +51,4 @@ def test_acknowledged_writes_are_there_exactly_once_on_every_node(
     for node in cluster:
         record.check_rows("insert", node.call("texts"))
     check_files(cluster.nodes)
+    check_stores(chaos)

@@ -9,19 +9,20 @@ import contextlib
 import os
 import random
 import time
+from collections import Counter
 from collections.abc import Iterator
 
 import pytest
 
 from django_raftsqlite.management.init.certificates import init_authority, issue_certificate
 from tests.support.deadlines import scaled
-from tests.support.history import Append, Audit, Read, Transfer
+from tests.support.history import Append, Audit, Get, Put, Read, Transfer
 from tests.support.seeds import SOAK
 
 from .cluster import Cluster, wait_until
 from .conftest import NewCluster
-from .history_checks import ACCOUNTS, check_history
-from .keys import keys_until
+from .history_checks import ACCOUNTS, check_history, check_stores, find_in_stores
+from .keys import STORES, keys_until, store_of
 from .namespaces import Namespaces, NotAllowed
 from .network_faults import ALL_FAULTS, BASIC_FAULTS, RECOVERY_SECONDS, NetworkChaos
 
@@ -46,7 +47,7 @@ def namespaces() -> Iterator[Namespaces]:
 @pytest.fixture
 def chaos(namespaces: Namespaces, new_cluster: NewCluster, rng: random.Random) -> NetworkChaos:
     """A cluster under load. Its log is short, so that a machine that was away often needs a copy of the database."""
-    cluster = new_cluster(hosts=namespaces.hosts, log_entries=100)
+    cluster = new_cluster(hosts=namespaces.hosts, stores=True, log_entries=100)
     namespaces.install(cluster)
     use_certificates(cluster, namespaces.hosts)
     for node, priority in zip(cluster, rng.choice([(1, 1, 1), (2, 1, 0)]), strict=True):
@@ -89,8 +90,9 @@ def test_no_fault_of_the_network_loses_doubles_or_reorders_a_write_and_all_machi
         for fault in rng.sample(faults, len(faults)):
             chaos.inject(fault)
     stop_and_check(chaos)
+    check_stores(chaos)
     done = {type(step) for operation in chaos.history() if operation.outcome == "ok" for step in operation.steps}
-    assert done == {Append, Read, Transfer, Audit}
+    assert done == {Append, Read, Transfer, Audit, Put, Get}
 
 
 @pytest.mark.skipif(not SOAK, reason="it tests the test above; make test-network runs it")
@@ -107,3 +109,6 @@ def test_a_machine_that_is_cut_off_and_answers_leader_reads_by_itself_is_caught(
     with pytest.raises(AssertionError, match=r"\d+ anomalies") as caught:
         stop_and_check(chaos)
     print("The sabotage was caught:", str(caught.value).partition("\n")[0])
+    found = Counter(store_of(anomaly.operations[-1].steps[0].key) for anomaly in find_in_stores(chaos))
+    print("Wrong reads in the stores:", dict(found))
+    assert found.keys() == set(STORES)

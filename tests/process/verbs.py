@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from django.core.management import call_command
-from django.db import connection, transaction
+from django.db import connection, connections, transaction
 from ledger.models import Account, Event, Series
 
 from django_raftsqlite import reads, session_token
@@ -27,6 +27,7 @@ from . import fatal, histories
 from .contention import contend
 from .counting import Counting, events_of
 from .histories import Undone, read_lists
+from .stores import stored
 from .workloads import OPENING_BALANCE, Load, account_rows
 
 _load: Load | None = None
@@ -37,8 +38,9 @@ _enough_saved = threading.Event()
 
 
 def open_node() -> None:
-    """Open the node, and host the node if no other process does."""
-    connection.ensure_connection()
+    """Open the node of each database, and host it if no other process does."""
+    for each in connections.all():
+        each.ensure_connection()
 
 
 def status() -> dict[str, Any]:
@@ -224,6 +226,11 @@ def lists(keys: list[str], level: Level) -> dict[str, list[str]]:
         return read_lists(keys)
 
 
+def registers(keys: list[str]) -> dict[str, str | None]:
+    """Return the values that the load's stores have for ``keys``."""
+    return {key: stored(key) for key in keys}
+
+
 def start_load(path: str, **options: Any) -> None:
     """Start the load's threads; see :mod:`.workloads`."""
     global _load  # noqa: PLW0603 - one load per process
@@ -239,7 +246,7 @@ def append(padding: int = 0) -> bool:
 
 def sabotage_reads() -> None:
     """Serve the load's reads from the local file at every read level. The checkers must detect this fault."""
-    histories.reads = lambda _level: reads("local")
+    histories.at_level = lambda _level, using=None: reads("local", using=using)
 
 
 def sabotage_leases() -> None:
@@ -318,6 +325,7 @@ VERBS: dict[str, Callable[..., Any]] = {
         set_balance,
         open_lists,
         lists,
+        registers,
         contend,
         die_at,
         fork,

@@ -19,7 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from django.db import connection, transaction
+from django.db import connection, connections, transaction
 from django.db.models import F, Sum
 from ledger.models import Account, Event
 from ledger.services import InsufficientFunds, transfer
@@ -29,6 +29,7 @@ from django_raftsqlite.consistency import LEVELS, Level
 from tests.support.history import Recorder
 
 from .histories import SURELY_NOT, Histories
+from .stores import Stores
 
 OPENING_BALANCE = 1000
 BULK = 5
@@ -84,6 +85,7 @@ class Load:
                 lambda text, detail: self._protocol.write("wrong", "recorded", text, detail),
                 self._stop.wait,
             )
+            self._stores = Stores(self._histories)
         self._threads = [
             threading.Thread(target=self._run, args=(kind, f"{tag}.{kind[0]}{n}", random.Random(f"{seed}{kind}{n}")))
             for kind, count in kinds.items()
@@ -117,7 +119,7 @@ class Load:
             self._protocol.write("wrong", kind, who, f"{type(error).__name__}: {error}")
             raise
         finally:
-            connection.close()
+            connections.close_all()
 
     def _attempt(self, kind: str, text: str, action: Callable[[], Any]) -> bool:
         """Run a write and record the outcome; return whether the write was acknowledged. Never reuse a ``text``."""
@@ -218,6 +220,17 @@ class Load:
     def _looking(self, text: str, rng: random.Random) -> None:
         """Run only a read operation of the recorded work."""
         self._histories.read(text, rng)
+
+    def _storing(self, text: str, rng: random.Random) -> None:
+        """Write to a row, the cache, a session and an upload, and record that in the history."""
+        self._stores.write(text, rng)
+        self._stop.wait(rng.uniform(0, 0.3))
+
+    def _peeking(self, text: str, rng: random.Random) -> None:
+        """Read what is being stored, often enough to get read leases, and record that in the history."""
+        for number in range(10):
+            self._stores.read(f"{text}.{number}", rng)
+            self._stop.wait(0.06)
 
     def _audit(self, text: str, rng: random.Random) -> None:
         """Check, with a random read level and method, that the balances add up to the expected amount."""

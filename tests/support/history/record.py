@@ -48,8 +48,28 @@ class Audit:
     balances: tuple[tuple[str, int], ...] | None = None
 
 
-Step = Append | Read | Transfer | Audit
-_STEPS: dict[str, type[Step]] = {kind.__name__: kind for kind in (Append, Read, Transfer, Audit)}
+PRESENT = "(any value)"
+"""The answer of a Get that has only learned that its key exists."""
+
+
+@dataclass(frozen=True)
+class Put:
+    """A step that gives a key a ``value``, which is unique in the history. None deletes the key."""
+
+    key: str
+    value: str | None
+
+
+@dataclass(frozen=True)
+class Get:
+    """A step that reads one key. ``value`` is None for a miss, and counts only if the operation is "ok"."""
+
+    key: str
+    value: str | None = None
+
+
+Step = Append | Read | Transfer | Audit | Put | Get
+_STEPS: dict[str, type[Step]] = {kind.__name__: kind for kind in (Append, Read, Transfer, Audit, Put, Get)}
 
 
 @dataclass(frozen=True)
@@ -159,7 +179,9 @@ def _fields(step: Step) -> list[Any]:
     match step:
         case Append(key, value, undone):
             return [key, value, undone]
-        case Read(key):
+        case Put(key, value):
+            return [key, value]
+        case Read(key) | Get(key):
             return [key]
         case Transfer(source, target, amount):
             return [source, target, amount]
@@ -169,6 +191,8 @@ def _fields(step: Step) -> list[Any]:
 def _answered(step: Step, answer: Any) -> Step:
     if isinstance(step, Read) and answer is not None:
         return Read(step.key, tuple(answer))
+    if isinstance(step, Get):
+        return Get(step.key, answer)
     if isinstance(step, Audit) and answer is not None:
         return Audit(tuple((name, balance) for name, balance in answer))
     return step
@@ -184,6 +208,10 @@ def _spelled(step: Step) -> str:
             return f"{key} += {value}{' (undone)' if undone else ''}"
         case Read(key, values):
             return f"{key} = {'?' if values is None else _shortened(values)}"
+        case Put(key, value):
+            return f"delete {key}" if value is None else f"{key} := {value}"
+        case Get(key, value):
+            return f"{key} = {value}"
         case Transfer(source, target, amount):
             return f"{amount} from {source} to {target}"
         case Audit(balances):
