@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from django_raftsqlite import dbapi
+from django_raftsqlite.dbapi.freshness import LOCAL
 from django_raftsqlite.exceptions import NotSupportedError
 from tests.support.machines import Machines
 from tests.support.nodes import eventually, read, write
@@ -168,7 +169,8 @@ def test_the_first_use_of_local_time_waits_for_members_that_are_still_connecting
         for node in cluster.nodes:
             node.close()
         machines.move(0, local_time="0")
-        with closing(dbapi.connect(cluster.configs[0], node=cluster.nodes[0], timeout=DEADLINE)) as connection:
+        connection = dbapi.connect(cluster.configs[0], node=cluster.nodes[0], timeout=DEADLINE, reads=lambda: LOCAL)
+        with closing(connection):
             connection.execute("SELECT 1")
             created = pool.submit(connection.execute, VISIT)
             for number in (1, 2):

@@ -7,6 +7,7 @@ from unittest import mock
 import pytest
 
 from django_raftsqlite import dbapi
+from django_raftsqlite.dbapi.freshness import LOCAL
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
 from tests.support.nodes import cluster, read, write
 
@@ -22,14 +23,14 @@ def trio(tmp_path_factory):
 
 @pytest.fixture
 def follower(trio):
-    """A connection to a node that applies entries only when somebody there asks for them."""
+    """A connection with local reads, to a node that applies entries only when somebody there asks for them."""
     for sql in ("DROP TABLE IF EXISTS t", "DROP TABLE IF EXISTS u", "CREATE TABLE t (a)"):
         write(trio.nodes[0], sql)
     trio.settle()
     node, applier = trio.nodes[number := trio.follower()], trio.host(number)._applier
     barrier, wake = node.read_barrier, applier.wake
     with (
-        closing(dbapi.connect(node.config, node=node)) as connection,
+        closing(dbapi.connect(node.config, node=node, reads=lambda: LOCAL)) as connection,
         mock.patch.object(node, "read_barrier", wraps=barrier) as asked,
         mock.patch.object(applier, "wake", lambda: asked.called and wake()),
     ):

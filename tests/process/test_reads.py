@@ -66,6 +66,18 @@ def test_a_follower_cut_off_from_the_leader_refuses_leader_reads_and_serves_loca
     assert waiting.exception(30) is not None or waiting.result() >= acknowledged
 
 
+def test_dbshell_gives_no_old_data_unless_it_is_asked_for_the_local_file(cluster: Cluster, network: Network) -> None:
+    leader, writer, reader = roles(cluster)
+    count = "SELECT 'events: ' || count(*) FROM ledger_event"
+    for source in (leader, writer):
+        network.hold(source.address, reader.address)
+    writer.call("create", text="while the reader is cut off")
+    refused = reader.manage("dbshell", "--", count, status=1).with_stderr
+    assert "dbshell -- -local" in refused and "events: " not in refused
+    assert reader.manage("dbshell", "--", "-local", count) == "events: 0"
+    assert writer.manage("dbshell", "--", count) == "events: 1"
+
+
 def test_a_deposed_leader_gives_no_old_data_to_leader_reads(cluster: Cluster, network: Network) -> None:
     """A leader that lost its majority cannot confirm a read, even before it knows of its successor."""
     leader, one, other = roles(cluster)
