@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import threading
-from pathlib import Path
 from typing import Literal, NamedTuple, get_args
 
 from ..common.clock import monotonic
@@ -58,41 +56,6 @@ class Freshness(NamedTuple):
 
 LOCAL = Freshness("local")
 CURRENT = Freshness("current")
-
-
-class _Request(threading.local):
-    """The read barriers that this thread has passed since its request began.
-
-    The state belongs to a thread (or greenlet), as Django's connections do. A context variable would be inherited by
-    tasks that outlive the request. If requests share a thread, the beginning or end of each one discards all
-    barriers, so no request can rely on a barrier that is older than the request.
-    """
-
-    barriers: dict[Path, tuple[object, float]] | None = None
-    """For each database, the generation in which the barrier began, and its expiry. None outside of a request."""
-    generation = object()
-    """A token that all threads share, and that :func:`expire_barriers` replaces."""
-
-
-_request = _Request()
-
-
-def begin_request(**_signal: object) -> None:
-    """Begin a web request or a task on this thread, whose reads at the level "request" then share a read barrier."""
-    _request.barriers = {}
-
-
-def end_request(**_signal: object) -> None:
-    """End this thread's request."""
-    _request.barriers = None
-
-
-def expire_barriers() -> None:
-    """Make the next read at the level "request" ask the leader again, as it must after a wait for a lock.
-
-    This affects all requests of the process, because a request may wait on another thread than it reads on.
-    """
-    _Request.generation = object()
 
 
 def ensure(freshness: Freshness, node: Node, readers: Readers, timeout: float) -> None:

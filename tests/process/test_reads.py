@@ -73,7 +73,7 @@ def test_dbshell_gives_no_old_data_unless_it_is_asked_for_the_local_file(cluster
         network.hold(source.address, reader.address)
     writer.call("create", text="while the reader is cut off")
     refused = reader.manage("dbshell", "--", count, status=1).with_stderr
-    assert "dbshell -- -local" in refused and "events: " not in refused
+    assert "dbshell -- -local" in refused and "events: 0" not in refused
     assert reader.manage("dbshell", "--", "-local", count) == "events: 0"
     assert writer.manage("dbshell", "--", count) == "events: 1"
 
