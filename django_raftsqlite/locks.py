@@ -28,6 +28,7 @@ from .gateway.connections import (
     is_writing,
     keep_until_end,
     lease_claim,
+    snapshot,
     take_kept,
 )
 
@@ -99,7 +100,8 @@ class lock:
     ``lease`` and ``wait`` are in seconds, and ``wait=0`` does not wait. If the block ends within a transaction, the
     lock is held until that transaction ends.
 
-    Raises LockTimeout, Unavailable, and TransactionManagementError within a transaction that has written.
+    Raises LockTimeout, Unavailable, and TransactionManagementError within a transaction that has written, or a
+    serializable one that has read.
 
     - ``lease`` is between 2 seconds and a day. A name has up to 200 characters. A cluster has its own locks, with up
       to 10,000 holders and waiters.
@@ -196,6 +198,11 @@ class lock:
             raise TransactionManagementError(
                 f"lock({self.name!r}) within a transaction that has written: the holder may be waiting for this "
                 "transaction. Take the lock first: with lock(...) as held, held.atomic():"
+            )
+        if snapshot(connection) is not None and not in_test_transaction(connection):
+            raise TransactionManagementError(
+                f"lock({self.name!r}) within a serializable transaction that has read: its later reads would miss "
+                "what the lock's last holder wrote. Take the lock first: with lock(...) as held, held.atomic():"
             )
         if has_read(connection) and not in_test_transaction(connection):
             warnings.warn(

@@ -253,8 +253,15 @@ def test_a_transaction_that_has_written_takes_no_lock() -> None:
             lock("a").__enter__()
 
 
-@pytest.mark.setups("postgresql", "sqlite")
-def test_who_has_read_before_he_took_the_lock_is_warned() -> None:
+@pytest.mark.setups("sqlite")
+def test_a_transaction_with_a_snapshot_takes_no_lock() -> None:
+    with transaction.atomic():
+        assert texts() == []
+        with pytest.raises(TransactionManagementError, match="would miss what the lock's last holder wrote"):
+            lock("a").__enter__()
+
+
+def test_who_has_read_before_he_took_the_lock_is_warned_at_read_committed() -> None:
     with transaction.atomic():
         assert texts() == []
         with pytest.warns(RuntimeWarning, match="may be older than the lock"), lock("a"):
