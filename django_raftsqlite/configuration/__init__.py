@@ -22,6 +22,7 @@ from ..node.api import NodeConfig
 from ..signals import Sender
 from . import sql, values
 from .archive import read_archive, read_backup_key
+from .deployed import check_variables
 from .environment import environment_variable, is_hosting_command, is_short_lived, merge_environment
 from .following import Databases, complete, follow, read_follows, site_key
 from .given import Given, Problem
@@ -99,6 +100,8 @@ def _read(given: Given, databases: Databases | None) -> Configuration:
 
 def _read_own(given: Given) -> Configuration:
     testing = bool(given.database.get(TEST))
+    if not testing:
+        check_variables(given)
     address, peers = read_members(given)
     join, learner = read_join(given, address), read_learner(given)
     secrets, tls = read_credentials(given)
