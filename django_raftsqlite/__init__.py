@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from .status import node_status
     from .tokens import session_token
 
-__version__ = "0.10.0"
+__version__ = "0.11.0"
 
 __all__ = [
     "CommitOutcomeUnknown",
