@@ -160,8 +160,7 @@ class UserSession:
     written aliases. ``queued`` says that the request has queued a write, which may still commit. The request's
     threads and tasks share the object, which may be entered repeatedly.
 
-    ``unread`` is the error that kept the user's session from being read from the cache, which leaves the user
-    unidentified. ``failure`` is the exception that Django has answered with a 500.
+    ``failure`` is the exception that Django has answered with a 500.
     """
 
     def __init__(self, seen: Mapping[str, SeenState] | None = None) -> None:
@@ -169,7 +168,6 @@ class UserSession:
         self.used: dict[str, NodeConfig] = {}
         self.wrote: set[str] = set()
         self.queued = False
-        self.unread: Exception | None = None
         self.failure: BaseException | None = None
         self._outer: UserSession | None = None
 
