@@ -12,6 +12,7 @@ from typing import Any
 from django.apps import apps
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
 
 from ..configuration import TEST, Configuration
 from . import contrib, libraries, moving
@@ -24,8 +25,9 @@ def refuse_silent_faults(alias: str, settings_dict: Mapping[str, Any], configura
     """Raise ImproperlyConfigured for the first such error of an alias.
 
     A test database is left to the test runner's checks. A query at import time passes, since models are missing.
+    So does a connection that is not in ``DATABASES``, to which no model belongs.
     """
-    if alias in _passed or settings_dict.get(TEST) or not apps.ready:
+    if alias in _passed or settings_dict.get(TEST) or not apps.ready or alias not in connections:
         return
     for message in _messages(alias, configuration):
         if message.is_serious() and not message.is_silenced():

@@ -16,20 +16,20 @@ NEXT = "; print(User.objects.create().pk)"
 def test_a_site_moves_in_and_takes_both_ways_out_as_the_manual_prints_them(tmp_path: Path) -> None:
     site = Site(tmp_path, "bakery.settings")
     site.run("-m", "django", "startproject", "bakery", ".")
-    ours = block("moving.md", '["postgresql"]') + block("quickstart.md", '"compatibility"')
+    second_alias, ours = block("moving.md", '["postgresql"]'), block("quickstart.md", '"compatibility"')
     with running_postgresql() as server:
         old, new = server.new_database(), server.new_database()
         site.use("old", f"DATABASES['default'] = {old}")
         site.manage("migrate")
         expected = site.shell(f"{FILL}; {LOOK}") + "\n3"
 
-        site.use("arriving", f"DATABASES['default'] = {old}", ours)
+        site.use("arriving", f"DATABASES['default'] = {old}", second_alias, ours)
         site.manage(*command("moving.md", "migrate"))
         site.manage(*command("moving.md", "--from postgresql"), "--yes")
 
         site.use("new", f"DATABASES['default'] = {new}")
         site.manage(*command("moving.md", "migrate"))
-        site.use("leaving", ours, f"DATABASES['postgresql'].update({new})")
+        site.use("leaving", second_alias, ours, f"DATABASES['postgresql'].update({new})")
         site.manage(*command("moving.md", "--to postgresql"), "--yes")
         site.use("new", f"DATABASES['default'] = {new}")
         assert site.shell(LOOK + NEXT) == expected
