@@ -28,7 +28,6 @@ from .expressions.wide_decimals import as_written
 from .grouping import GroupingByKeys, source_of_extremes
 from .index_terms import with_index_terms
 from .inverted.narrowing import Narrowing
-from .library_compilers import extend_to_libraries  # noqa: F401
 from .semi_joins import with_semi_joins
 from .shared_compilers import AggregatingExactly, KnowingForms, SelectingExactly, Updating
 from .shortcuts import Shortcut
