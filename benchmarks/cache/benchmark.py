@@ -3,13 +3,12 @@
 ``python -m benchmarks.cache [--rounds 7] [--seconds 0.4] [--dir FOLDER]``
 
 All take turns within each round, so that the machine's noise hits all alike; what is printed are the medians of the
-rounds, and of the ratios of each round. The group is one node whose log is fsynced. ``set`` is measured with the
-default, which waits, and with ``"wait": "sessions"``, where the count ends when the node has applied the writes; each
-with one client, and with 16 processes that are attached to the node. Redis (Debian's, on loopback, with its own
-defaults) writes nothing to the disk before it answers. It is installed when it is missing and this is root's Debian;
-without it, the others are measured all the same.
+rounds, and of the ratios of each round. The group is one node whose log is fsynced. ``set`` is measured with one
+client, and with 16 processes that are attached to the node. Redis (Debian's, on loopback, with its own defaults)
+writes nothing to the disk before it answers. It is installed when it is missing and this is root's Debian; without
+it, the others are measured all the same.
 
-Then the site's own transactions, alone and while the cache is written to: in a group of its own, and in the site's.
+Then the site's own transactions, alone and while the cache is written to.
 """
 
 from __future__ import annotations
@@ -40,13 +39,12 @@ OURS, PLAIN = "GroupCache", "DatabaseCache, sqlite3"
 VALUE = {"name": "x" * 100, "numbers": list(range(10))}
 MANY = [f"many{number}" for number in range(100)]
 AT_ONCE = 100
-"""Writes that are sent before it is waited until they are applied: fewer than may wait."""
+"""Reads between two looks at the clock. A tenth as many writes are made."""
 TARGETS = {"get": 5.0}
 """How many times what Redis does."""
 CLIENTS = 16
-QUEUED = "GroupCache, not waiting"
 
-ALONE, BESIDE, WITHIN = "alone", "beside a busy cache", "with that cache in the site's own database"
+ALONE, BESIDE = "alone", "beside a busy cache"
 SETS = 50
 """Writes of the busy cache in a second."""
 
@@ -110,12 +108,7 @@ def set_up(folder: Path, port: int | None) -> list[str]:
     }
     settings.configure(
         SECRET_KEY="only for this",
-        CACHES={
-            "default": caches[OURS],
-            "within": {**caches[OURS], "LOCATION": "site"},
-            QUEUED: {**caches[OURS], "OPTIONS": {"wait": "sessions"}},
-            **caches,
-        },
+        CACHES={"default": caches[OURS], **caches},
         DATABASES={
             "default": {"ENGINE": "django.db.backends.sqlite3", "NAME": folder / "plain.sqlite3", "OPTIONS": plain},
             "cache": {"ENGINE": "django_raftsqlite", "NAME": folder / "cache.sqlite3", "OPTIONS": {**setups.SQLITE}},
@@ -135,7 +128,6 @@ def operations(name: str) -> dict[str, Callable[[], int]]:
     cache.set_many(dict.fromkeys(MANY, VALUE), timeout=None)
     cache.set("one", VALUE, timeout=None)
     cache.set("count", 1, timeout=None)
-    cache.incr("count")  # waits for all before
 
     def get() -> int:
         for _ in range(AT_ONCE):
@@ -152,35 +144,28 @@ def operations(name: str) -> dict[str, Callable[[], int]]:
 
     return {
         "get": get,
-        "set": lambda: write_some(name, wait=True),
-        "set, not waiting": lambda: write_some(name, wait=False),
+        "set": lambda: write_some(name),
         "get_many(100)": get_many,
         "incr": incr,
     }
 
 
-def write_some(name: str, *, wait: bool) -> int:
-    """Set some keys, and return their number when they are applied. The other caches always wait."""
+def write_some(name: str) -> int:
+    """Set some keys, and return their number."""
     from django.core.cache import caches
 
-    from django_raftsqlite import batches
-
-    queued = name == OURS and not wait
-    cache, count = caches[QUEUED if queued else name], AT_ONCE if queued else AT_ONCE // 10
-    for number in range(count):
-        cache.set(f"key{os.getpid()}:{number}", VALUE)
-    if queued:
-        batches.flush(using="cache")
-    return count
+    for number in range(AT_ONCE // 10):
+        caches[name].set(f"key{os.getpid()}:{number}", VALUE)
+    return AT_ONCE // 10
 
 
-def write_for(name: str, wait: bool, seconds: float) -> float:
+def write_for(name: str, seconds: float) -> float:
     """In one of the clients' processes: begin together with the others, and return the writes a second."""
-    write_some(name, wait=wait)
+    write_some(name)
     _together[0].wait(120)
     done, began = 0, time.perf_counter()
     while (took := time.perf_counter() - began) < seconds:
-        done += write_some(name, wait=wait)
+        done += write_some(name)
     return done / took
 
 
@@ -198,11 +183,9 @@ def crowd(names: list[str], folder: Path, port: int | None, rounds: int, seconds
     context = multiprocessing.get_context("spawn")
     with ProcessPoolExecutor(CLIENTS, context, begin_client, (folder, port, context.Barrier(CLIENTS))) as pool:
         for _ in range(rounds):
-            for operation, wait in (("set", True), ("set, not waiting", False)):
-                for name in names:
-                    clients = [pool.submit(write_for, name, wait, seconds) for _ in range(CLIENTS)]
-                    rate = sum(client.result() for client in clients)
-                    rates.setdefault((f"{operation}, {CLIENTS} clients", name), []).append(rate)
+            for name in names:
+                clients = [pool.submit(write_for, name, seconds) for _ in range(CLIENTS)]
+                rates.setdefault((f"set, {CLIENTS} clients", name), []).append(sum(each.result() for each in clients))
     return rates
 
 
@@ -249,7 +232,7 @@ def site(rounds: int, seconds: float) -> dict[str, list[float]]:
 
     found: dict[str, list[float]] = {}
     for _ in range(rounds):
-        for name, cache in ((ALONE, None), (BESIDE, OURS), (WITHIN, "within")):
+        for name, cache in ((ALONE, None), (BESIDE, OURS)):
             stop = threading.Event()
             writer = threading.Thread(target=write, args=(cache, stop))
             if cache is not None:
