@@ -1,6 +1,6 @@
 """A page that reads ten cache keys and a session, on three machines, beside an earlier release.
 
-``python -m benchmarks.cache.page [--wheel FILE] [--rounds 60] [--requests 300] [--dir FOLDER]``
+``python -m benchmarks.cache.page [--wheel FILE] [--rounds 300] [--requests 40] [--dir FOLDER]``
 
 Each release has its own three machines. The page is asked of Django's WSGI handler in the process that hosts a
 follower of the cache, and in one that is attached to it. The releases take turns within each round. What is printed
@@ -72,8 +72,8 @@ def start(stack: ExitStack, package: Path, folder: Path) -> dict[str, Worker]:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.cache.page", description=str(__doc__).splitlines()[0])
     parser.add_argument("--wheel", type=Path, help="also measure this release, such as one in tests/fixtures")
-    parser.add_argument("--rounds", type=int, default=60)
-    parser.add_argument("--requests", type=int, default=300, help="of each measurement")
+    parser.add_argument("--rounds", type=int, default=300)
+    parser.add_argument("--requests", type=int, default=40, help="of each measurement")
     parser.add_argument("--dir", type=Path, default=ROOT / ".cache", help="where the databases are (.cache)")
     options = parser.parse_args()
     options.dir.mkdir(parents=True, exist_ok=True)

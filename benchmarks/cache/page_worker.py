@@ -50,7 +50,7 @@ class Verbs:
         session = SessionStore()
         session["user"] = "ann"
         session.save()
-        cache.set_many(dict.fromkeys(KEYS, VALUE), None)
+        cache.set_many(dict.fromkeys(KEYS, VALUE), 3600)
         handler = WSGIHandler()
         environ = {"REQUEST_METHOD": "GET", "HTTP_HOST": "localhost", "wsgi.input": io.BytesIO()}
         environ |= {"PATH_INFO": "/", "HTTP_COOKIE": f"sessionid={session.session_key}"}

@@ -96,7 +96,8 @@ class StandardCache(BaseCache):
         with OF_SESSIONS if session else self._failures:
             local = process_cache(self._alias)
             local.store.catch_up(session=session)
-            value = self._load(name, local.get(self._space, name))
+            stored, left = local.entry(self._space, name)
+            value = self._load(name, stored) if left > 0 else MISSING
             local.count(1, found=value is not MISSING)
             if value is not MISSING:
                 return value

@@ -33,7 +33,9 @@ class Values:
 
     def __init__(self, space: str, secrets: Sequence[str | bytes]) -> None:
         self._space = space
-        self._keys = [sha256(b"django_raftsqlite.cache" + force_bytes(secret)).digest() for secret in secrets]
+        keys = (sha256(b"django_raftsqlite.cache" + force_bytes(secret)).digest() for secret in secrets)
+        # With a key, BLAKE2 needs no HMAC around it (RFC 7693), and small values are signed in a microsecond.
+        self._keys = [blake2b(key=key, digest_size=_SIGNATURE) for key in keys]
 
     def dump(self, name: str, value: Any) -> Stored:
         """Return a value in its stored form. Raises the errors of pickling."""
@@ -57,8 +59,9 @@ class Values:
             raise_if_interruption(error)
         return MISSING
 
-    def _sign(self, key: bytes, name: str, pickled: bytes) -> bytes:
+    def _sign(self, key: blake2b, name: str, pickled: bytes) -> bytes:
         """Sign a pickle together with its space and key, so that it cannot be copied to another entry."""
         place = f"{len(self._space)} {len(name)} {self._space}{name}".encode("utf-8", "surrogatepass")
-        # With a key, BLAKE2 needs no HMAC around it (RFC 7693), and small values are signed in a microsecond.
-        return blake2b(place + pickled, key=key, digest_size=_SIGNATURE).digest()
+        signature = key.copy()
+        signature.update(place + pickled)
+        return signature.digest()

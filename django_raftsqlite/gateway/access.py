@@ -125,11 +125,14 @@ class Gateway:
         except (Error, apsw.Error) as error:
             raise Unavailable(str(error), getattr(error, "reason", "failed")) from error
         try:
-            return reader.execute(sql, values).fetchall()
-        except apsw.Error as error:
-            raise from_reader(error) from error
-        finally:
+            rows = reader.execute(sql, values).fetchall()
+        except BaseException as error:
             pool.release(reader)
+            if isinstance(error, apsw.Error):
+                raise from_reader(error) from error
+            raise
+        pool.release_unchanged(reader)
+        return rows
 
     def omitted_from_counters(self, sql: str) -> str | None:
         """Return a warning if the schema reads counters that may be wrong after ``sql`` has violated a constraint."""

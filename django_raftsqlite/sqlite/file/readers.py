@@ -137,10 +137,16 @@ class ReaderPool:
             except apsw.Error:
                 clean = False
             if clean:
-                with self._lock:
-                    if not self._closed and len(self._idle) < self._maximum_idle:
-                        self._idle.append(connection)
-                        return
+                self.release_unchanged(connection)
+                return
+        connection.close(True)
+
+    def release_unchanged(self, connection: SQLiteConnection) -> None:
+        """Return a connection that has only run SELECTs to their end, and so needs no cleaning."""
+        with self._lock:
+            if not self._closed and len(self._idle) < self._maximum_idle:
+                self._idle.append(connection)
+                return
         connection.close(True)
 
     def close(self) -> None:
