@@ -76,7 +76,7 @@ class RefusingLosses(Participant):
         table, declared = read_table(editor, name), {each.name for each in meta.constraints}
         parts = [part for part in (*table.parts, *views_of(editor, name)) if not part.is_ours]
         named = {part.name: part.kind for part in parts if not BY_DJANGO.fullmatch(part.sql)}
-        named |= {clause.name: "constraint" for clause in table.clauses if clause.name in declared}
+        named |= {str(clause.name): "constraint" for clause in table.clauses if clause.name in declared}
         unique_terms: dict[str, list[tuple[Any, ...]]] = {}
         for index, *term in editor.look_up(_UNIQUE_INDEXES, name):
             unique_terms.setdefault(index, []).append(tuple(term))

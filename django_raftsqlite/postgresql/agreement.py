@@ -98,9 +98,9 @@ def disagreement(connection: Any, stored: str | None) -> tuple[str, str] | None:
             f'Set the option to "{stored}". Or, to convert the database, give all machines the same setting, list '
             f'"django_raftsqlite" in INSTALLED_APPS, and {command}'
         )
-    return fault, "Run the tests once without keeping their database." if connection.settings_dict.get(
-        TEST
-    ) else advice
+    if connection.settings_dict.get(TEST):
+        advice = "Give all aliases of a test database the same option. If you keep that database, create it anew."
+    return fault, advice
 
 
 def _require_agreement(connection: Any) -> str | None:

@@ -134,7 +134,8 @@ class Values:
         place, slots = ", ".join(self._place), ", ".join("?" * len(self._place))
         # The plus sign keeps the driver from converting a value.
         selected = ", ".join([key_sql(self.field.model), *(f"+{each}" for each in (self._column, *self._place))])
-        after, last = "true", []
+        after = "true"
+        last: tuple[Any, ...] = ()
         while rows := self._editor.look_up(
             f"SELECT {selected} FROM {self._table} NOT INDEXED "
             f"WHERE {after} AND ({condition}) ORDER BY {place} LIMIT {ROWS_PER_WRITE}",

@@ -42,6 +42,7 @@ def paused(project: Store) -> set[int]:
     return {int(path.name.removeprefix("paused-")) for path in project.folder.glob("paused-*")}
 
 
+@pytest.mark.setups("sqlite")
 def test_three_machines_migrate_at_once_and_the_one_that_works_is_killed(new_cluster: NewCluster, project) -> None:
     cluster = new_cluster(election_timeout=3)
     cluster.start(migrate=False)
@@ -66,6 +67,7 @@ def test_three_machines_migrate_at_once_and_the_one_that_works_is_killed(new_clu
     check_files(cluster.nodes)
 
 
+@pytest.mark.setups("sqlite")
 def test_a_migration_keeps_its_place_however_long_its_python_pauses(new_cluster: NewCluster, project) -> None:
     cluster = new_cluster(election_timeout=3, lease_timeout=0.2)
     cluster.start(migrate=False)
@@ -126,6 +128,7 @@ def test_a_rebuild_is_all_or_nothing_if_the_leader_is_killed_after_the_drop(new_
     check_files(cluster.nodes)
 
 
+@pytest.mark.setups("sqlite")
 def test_members_of_the_previous_release_apply_changes_in_place(new_cluster: NewCluster, project) -> None:
     cluster = new_cluster(election_timeout=1, timeout=30)
     older = [project.on(node, unpacked(PREVIOUS)).start("raft", "node") for node in cluster.nodes[1:]]

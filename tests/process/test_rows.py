@@ -161,9 +161,9 @@ def test_migrations_that_do_more_than_add_things_are_refused_by_name(tmp_path):
         assert site("Item.objects.get().price") == "5"
 
 
-def test_rows_from_before_a_switch_of_compatibility_come_back_with_advice(site):
-    key, then = site("Person.objects.create().pk"), site("now()")
-    site("from django_raftsqlite.postgresql.marker import MARK, UNMARK", f"Person.objects.get(pk={key}).delete()")
-    site("connection.cursor().execute(MARK).rowcount")
-    assert "Run: manage.py raft compatibility" in site.raft(f"rows tangled.Person {key} --to {then}")
-    site("connection.cursor().execute(UNMARK).rowcount")
+def test_rows_from_before_a_switch_of_compatibility_are_converted(site):
+    key = site("Person.objects.create().pk")
+    site("from django_raftsqlite.postgresql.marker import MARK, UNMARK, look_up", "look_up(connection, MARK)")
+    then = site("now()")
+    site("look_up(connection, UNMARK)", f"Person.objects.get(pk={key}).delete()")
+    assert 'default agrees with "compatibility": "sqlite"' in site.raft(f"rows tangled.Person {key} --to {then}")

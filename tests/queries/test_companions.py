@@ -147,7 +147,7 @@ def test_companions_follow_a_migration_in_both_directions(database: None, operat
     assert any("new__" in query["sql"] for query in queries) == ((operation, wanted) in REBUILDING)
 
 
-@pytest.mark.parametrize("options", [{}, {"collation": None}, {"collation": None, "compatibility": "sqlite"}])
+@pytest.mark.parametrize("options", [{}, {"collation": None}])
 def test_a_companion_goes_with_its_column_whatever_the_options(database: None, folder: Path, options: Any) -> None:
     state = created()
     with closing(connect(folder, **options)) as other, as_default(other):

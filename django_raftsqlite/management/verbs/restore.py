@@ -13,6 +13,7 @@ from django.db import connections
 
 from ...backups.exporting import check_target, export, latest_migrations
 from ...backups.point_in_time import NEWEST, Target
+from ...postgresql.marker import SETUP
 from ...postgresql.plain_sqlite import SCHEMA, Obstacles, try_schema
 from ...sqlite.determinism.connections import open_for_inspection
 from ..arguments import ARCHIVED, Verbs, add_database
@@ -82,13 +83,20 @@ def run(context: Context) -> None:
     states = States.of(context, for_file=True)
     check_origins(context, [states])
     if _export(states, asked if names_place(context) else target, into).unreadable:
-        given = connections[context.alias].settings_dict["OPTIONS"]
-        kept = {name: given[name] for name in ("compatibility", "collation", "functions") if given.get(name)}
+        kept = _options_for(into, connections[context.alias].settings_dict["OPTIONS"])
         settings = {"ENGINE": "django_raftsqlite", "NAME": str(into.absolute()), "OPTIONS": kept}
     else:
         settings = {"ENGINE": "django.db.backends.sqlite3", "NAME": f"{into.absolute().as_uri()}?mode=ro"}
     context.inform(f"To read it with Django: DATABASES['past'] = {settings}")
     tell_left_out(context, "restore --into DIRECTORY/", [context.alias])
+
+
+def _options_for(path: Path, given: dict[str, Any]) -> dict[str, Any]:
+    """Return the options that read a file. It may be from before a switch of the setup."""
+    with closing(open_for_inspection(path)) as reader:
+        is_postgresql = reader.execute(SETUP).get == "postgresql"
+    setup = {"compatibility": "postgresql", "collation": given.get("collation")} if is_postgresql else {}
+    return {name: value for name, value in {**setup, "functions": given.get("functions")}.items() if value}
 
 
 def _origin(text: str) -> str:

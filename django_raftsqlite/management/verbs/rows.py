@@ -36,6 +36,7 @@ from ..arguments import Verbs, add_database
 from ..backup.backups import backup_errors, moment, progress_for
 from ..backup.states import State, States
 from ..context import Context
+from . import compatibility
 
 
 def add(verbs: Verbs) -> None:
@@ -88,10 +89,8 @@ def run(context: Context) -> None:
         else:
             _write(cluster, lost, time, added)
             if switched:
-                cluster.warn(
-                    'These rows were stored with another OPTIONS["compatibility"], so lookups may miss them, and an '
-                    f"amount may be rounded differently. Run: manage.py raft compatibility --database {cluster.alias}"
-                )
+                cluster.inform('These rows were stored with another OPTIONS["compatibility"], and are now converted.')
+                compatibility.run(cluster)
     except (DatabaseError, OverflowError) as error:
         raise CommandError(f"the rows were not brought back: {error}") from error
 

@@ -31,11 +31,11 @@ GROUP = {"node": "127.0.0.1:7101", "peers": ["127.0.0.1:7101", "127.0.0.1:7102"]
 
 @pytest.fixture
 def wrapper(tmp_path: Path) -> Any:
-    """A wrapper for the alias "other", as Django makes it, but not connected. Keyword arguments are its TEST."""
+    """A wrapper for the alias "other", as Django makes it, but not connected. Other keywords are its TEST."""
 
-    def make(name: object = None, **test: Any) -> DatabaseWrapper:
+    def make(name: object = None, options: Any = GROUP, **test: Any) -> DatabaseWrapper:
         production = tmp_path / "db.sqlite3" if name is None else name
-        settings = {"ENGINE": "django_raftsqlite", "NAME": production, "TEST": test, "OPTIONS": GROUP}
+        settings = {"ENGINE": "django_raftsqlite", "NAME": production, "TEST": test, "OPTIONS": options}
         made = ConnectionHandler({"default": {}, "other": settings})["other"]
         assert isinstance(made, DatabaseWrapper)
         return made
@@ -232,7 +232,7 @@ def test_a_test_database_may_be_made_while_there_is_one() -> None:
 
 @pytest.mark.usefixtures("database")
 def test_a_mirror_shows_the_rows_of_its_primary(wrapper: Any) -> None:
-    made = wrapper()
+    made = wrapper(options={**GROUP, "compatibility": connection.compatibility})
     made.creation.set_as_test_mirror(connection.settings_dict)
     Event.objects.create(text="one")
     try:
