@@ -8,6 +8,7 @@ from ...raft.member.admission import ADDRESS
 from ...raft.storage.log import RaftLog
 from ..api import NodeConfig
 from .adoption import how_to_load
+from .situation import Follows
 from .table import Obstacle, Situation
 
 _TEXTS = {
@@ -62,6 +63,19 @@ _TEXTS = {
 }
 
 
+_OF_FOLLOWERS = {
+    Obstacle.OWN_CLUSTER: (
+        "{folder} holds a cluster of its own, but it follows a cluster of other machines. Its data stays in {name}. "
+        "To get their data, {move_aside}"
+    ),
+    Obstacle.CLAIMED: (
+        "{detail} counts {address} as a member of a cluster whose data this machine does not have. What this machine "
+        "has stored stays in {name}. To join that cluster, {move_aside}"
+    ),
+}
+"""The messages for a cluster that follows another, and so has neither ``join`` nor ``peers``."""
+
+
 def explain(
     obstacle: Obstacle, situation: Situation, config: NodeConfig, log: RaftLog | None, detail: str = ""
 ) -> str:
@@ -72,7 +86,8 @@ def explain(
     - ``detail`` is the address of the peer that dialled, or SQLite's error.
     """
     name = config.name
-    return _TEXTS[obstacle].format(
+    texts = _TEXTS | _OF_FOLLOWERS if isinstance(config.discovery, Follows) else _TEXTS
+    return texts[obstacle].format(
         name=name,
         folder=config.folder,
         address=config.address,
