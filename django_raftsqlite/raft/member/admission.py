@@ -117,6 +117,16 @@ class Admission:
         """
         return not self.admitted_at and self._log.members.bootstrapping
 
+    @property
+    def is_new_disk(self) -> bool:
+        """Whether the log lists this address only with other disks, whose removal does not concern this node.
+
+        A founder that `raft add` expects again receives the log without an admission, and so reads that removal.
+        """
+        listed = (members.get(self._config.address) for members in self._log.members_since(0))
+        ids = {member.id for member in listed if member is not None and member.id}
+        return bool(ids) and self._log.member_id not in ids
+
     def join_request(self) -> dict[str, Any] | None:
         """Return the message that requests admission, or None if this node need not or must not send one."""
         if not self.waiting or self.removed is not None:

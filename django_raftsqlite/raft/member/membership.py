@@ -349,7 +349,7 @@ class Membership:
             or self.raft.is_leader
         ):
             return
-        if members.index <= self.raft.commit_index and self._address not in members:
+        if members.index <= self.raft.commit_index and self._address not in members and not admission.is_new_disk:
             admission.leave(f"{self._address} was removed from the cluster (log entry {members.index})")
             self.log.sync()
 
