@@ -8,8 +8,6 @@ from typing import Any, Final
 
 from django.db.models.sql import compiler as django_compiler
 
-from ..compiler import WithinLimits
-
 _MODULES: Final = frozenset(("django_raftsqlite.lossless.compiler", "django_raftsqlite.postgresql.compiler"))
 _CLASSES: Final = (
     "SQLInsertCompiler",
@@ -42,7 +40,7 @@ def extend_to_libraries() -> None:
     @wraps(original)
     def initialize(self: Any, *args: Any, **kwargs: Any) -> None:
         original(self, *args, **kwargs)
-        if not isinstance(self, WithinLimits):
+        if not hasattr(type(self), "selects_exactly"):  # each of ours has it, from KnowingForms
             operations = getattr(self.connection, "ops", None)  # some libraries pass no connection
             if (module := getattr(operations, "compiler_module", None)) in _MODULES:
                 self.__class__ = _translating(self.__class__, module)
