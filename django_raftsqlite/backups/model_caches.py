@@ -16,7 +16,7 @@ from django.db import connections
 from ..consistency import used_databases
 from ..exceptions import Error
 from ..gateway import Gateway
-from ..gateway.connections import has_node, snapshot_lineage
+from ..gateway.connections import has_node, snapshot
 
 _METHODS = {
     ("contenttypes", "ContentTypeManager"): ("get_by_natural_key", "get_for_id", "get_for_model", "get_for_models"),
@@ -57,8 +57,8 @@ def _lineage(alias: str) -> bytes | None:
     """Return the lineage that a query would read, or None if this process reads no node under that alias."""
     with suppress(Error):
         if alias in used_databases and has_node(connection := connections[alias]):  # a thread may have replaced it
-            if lineage := snapshot_lineage(connection):
-                return lineage
+            if seen := snapshot(connection):
+                return seen.lineage
             driver = connection.connection  # which finds the node much faster than its path does
             node = Gateway.find(used_databases[alias]) if driver is None or driver.unusable else Gateway(driver.node)
             return None if node is None else node.position().lineage

@@ -155,7 +155,8 @@ class Lock:
     def _holder(self) -> object:
         with RAISED:
             process_cache(self._cache._alias).store.await_current()
-            return self._cache._readable(self.name)
+            holder = self._cache._readable(self.name)
+        return holder
 
     def _prolong(self, mine: int | None, seconds: float | None, sql: str) -> bool:
         if self.timeout is None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping
 from math import inf
-from typing import Any, NamedTuple, ParamSpec, TypeVar
+from typing import Any, NamedTuple, ParamSpec, TypeVar, cast
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
@@ -257,9 +257,9 @@ class StandardCache(BaseCache):
 
     # ---- changing
 
-    def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
+    def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """See BaseCache."""
-        return self._change_timeout(key, version, TOUCH, self._milliseconds(timeout))
+        return cast("bool", self._change_timeout(key, version, TOUCH, self._milliseconds(timeout)))
 
     def _change_timeout(self, key: Any, version: int | None, sql: str, *values: int | None) -> bool | None:
         name = self.make_and_validate_key(key, version=version)

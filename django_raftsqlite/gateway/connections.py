@@ -15,6 +15,7 @@ from django.db import connections
 from .. import dbapi, exceptions
 from ..errors import ErrorWrapper
 from ..sqlite import forking
+from ..sqlite.entry import Base
 from .locks import Held
 
 Hook = TypeVar("Hook", bound=Callable[..., None])
@@ -99,13 +100,13 @@ def has_read(connection: Any) -> bool:
     return connection.connection is not None and bool(connection.connection.has_read)
 
 
-def snapshot_lineage(connection: Any) -> bytes | None:
-    """Return the lineage that a transaction reads, if it has read but not written."""
+def snapshot(connection: Any) -> Base | None:
+    """Return the state that the open transaction reads, if it has read but not written."""
     transaction = None if connection.connection is None else connection.connection.transaction
     if transaction is None or transaction.base is None or transaction.is_writing:
         return None
-    lineage: bytes = transaction.base.lineage
-    return lineage
+    base: Base = transaction.base
+    return base
 
 
 def is_writing(connection: Any) -> bool:
