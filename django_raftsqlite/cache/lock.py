@@ -23,7 +23,7 @@ from .. import exceptions
 from ..common.interruptions import Event
 from ..errors import LockLost
 from ..gateway import uptime
-from .failures import RAISED
+from ..gateway.connections import django_errors
 from .registry import process_cache
 from .standard import StandardCache, awaited
 from .statements import ADD, EXTEND, RELEASE, RENEW, Asked
@@ -120,7 +120,7 @@ class Lock:
         if self.locked():  # a read costs the cluster nothing
             return False
         try:
-            with RAISED:
+            with django_errors:
                 added = self._cache._put_if(ADD, self._key, mine, self.timeout, self._version, lasting=True)
         except BaseException:
             self._abandon(mine)  # the write may still be committed
@@ -153,10 +153,9 @@ class Lock:
         return await awaited(self._prolong, self._token(), additional_time, RENEW if replace_ttl else EXTEND)
 
     def _holder(self) -> object:
-        with RAISED:
+        with django_errors:
             process_cache(self._cache._alias).store.await_current()
-            holder = self._cache._readable(self.name)
-        return holder
+            return self._cache._readable(self.name)
 
     def _prolong(self, mine: int | None, seconds: float | None, sql: str) -> bool:
         if self.timeout is None:
@@ -196,7 +195,7 @@ class Lock:
             process_cache(self._cache._alias).store.send([self._release(mine)])
 
     def _changes(self, asked: Asked) -> bool:
-        with RAISED:
+        with django_errors:
             done = self._cache._write([asked])
         return bool(done[-1].rows)
 
