@@ -83,7 +83,7 @@ def _interact(
         def process_complete_line(self, command: str) -> None:
             if before_each is not None and command.split()[:1] not in ([".exit"], [".quit"], []):
                 before_each()
-            super().process_complete_line(command)  # type: ignore[no-untyped-call]
+            super().process_complete_line(command)
 
     shell: Any = WaitingShell(db=connection)
     try:
