@@ -15,7 +15,7 @@ import logging
 from collections.abc import Callable, Iterator
 from functools import cache, wraps
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
@@ -79,7 +79,7 @@ def upload_folders() -> Iterator[UploadFolder]:
             if path is not None and (alias := router.db_for_write(model)) in ours:
                 yield UploadFolder(path, alias, str(field))
     path = _local_folder(default_storage)
-    if DEFAULT_DB_ALIAS in ours and path is not None and getattr(default_storage, "base_location", ""):
+    if DEFAULT_DB_ALIAS in ours and path is not None and cast("FileSystemStorage", default_storage).base_location:
         yield UploadFolder(path, DEFAULT_DB_ALIAS, None)
 
 
