@@ -15,6 +15,7 @@ The package has four parts. The modules in this folder are those that Django or 
   ``models``, ``operations``, ``schema`` (with ``migrating``) and ``validation`` (with ``checks``).
 - ``configuration`` reads the settings, ``web`` opens the nodes in a web server, and ``statistics`` runs ANALYZE.
 - ``postgresql`` gives PostgreSQL's answers, if the settings ask for them.
+  ``lossless`` borrows those of its translations without which SQLite would lose a value.
 - For applications: ``consistency``, ``errors``, ``middleware``, ``retrying``, ``signals`` and ``tokens``.
 
 **The services** are optional, and reach the core only through ``gateway``.
