@@ -8,6 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS
 
 from .environment import environment_variable, read_environment
@@ -36,9 +37,16 @@ def _own_files() -> list[str]:
     return [sys.prefix, *filter(None, files)]
 
 
+def _has_variable() -> bool:
+    try:
+        return bool(read_environment(DEFAULT_DB_ALIAS))
+    except ImproperlyConfigured:
+        return False
+
+
 def check_variables(given: Given) -> None:
     """Report if this is a deployed site's process that lacks the variable which names the site's database."""
-    if (name := deployed_site()) is None or read_environment(DEFAULT_DB_ALIAS):
+    if _has_variable() or (name := deployed_site()) is None:
         return
     problem = Problem(
         "E045",
