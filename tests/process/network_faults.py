@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 
 from .chaos import Chaos
 from .cluster import FOLLOWERS, Cluster, ClusterNode, RemoteError, Worker, wait_until
+from .keys import STORES
 from .namespaces import Namespaces
 
 BASIC_FAULTS = ("isolate", "deafen", "mute", "bridge", "loss", "slow_link", "remove_while_cut_off")
@@ -51,7 +52,7 @@ class NetworkChaos(Chaos):
 
     def __init__(self, cluster: Cluster, rng: random.Random, network: Namespaces) -> None:
         kinds = {"recorded": (2, 2, 2), "looking": (1, 1, 1), "following": (1, 1, 1)}
-        kinds |= {"storing": (1, 1, 1), "peeking": (1, 1, 1)}
+        kinds |= {"storing": (1, 1, 1), "peeking": (len(STORES),) * 3}
         super().__init__(cluster, rng, kinds, guests=True)
         self._network = network
 

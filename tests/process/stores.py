@@ -141,11 +141,10 @@ class Stores:
             key = rng.choice(registers_at(self._histories.seconds(), store))
             self._write(f"{text}.{store}", key, deletes=rng.random() < 0.35)
 
-    def read(self, text: str, rng: random.Random) -> None:
-        """Read one key of each store: mostly one that is in use, and else any that has been."""
-        for store in rng.sample(STORES, len(STORES)):
-            seconds = self._histories.seconds() * (1 if rng.random() < 0.8 else rng.random())
-            self._read(f"{text}.{store}", rng.choice(registers_at(seconds, store)), whole=rng.random() < 0.7)
+    def read(self, text: str, rng: random.Random, store: str) -> None:
+        """Read one key of a store: mostly one that is in use, and else any that has been."""
+        seconds = self._histories.seconds() * (1 if rng.random() < 0.8 else rng.random())
+        self._read(text, rng.choice(registers_at(seconds, store)), whole=rng.random() < 0.7)
 
     def _write(self, text: str, key: str, *, deletes: bool) -> None:
         store = _STORES[store_of(key)]

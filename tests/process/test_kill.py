@@ -10,6 +10,7 @@ from .chaos import Chaos
 from .cluster import check_files
 from .conftest import NewCluster
 from .history_checks import check_stores
+from .keys import STORES
 
 
 @pytest.mark.quick
@@ -24,7 +25,9 @@ def test_acknowledged_writes_are_there_exactly_once_on_every_node(
     cluster = new_cluster(stores=True)
     cluster.start()
     cluster[0].call("open_accounts", number=2)
-    chaos = Chaos(cluster, rng, {"insert": (2, 2, 2), "bump": (1, 1, 0), "storing": (1, 1, 1), "peeking": (1, 1, 1)})
+    chaos = Chaos(
+        cluster, rng, {"insert": (2, 2, 2), "bump": (1, 1, 0), "storing": (1, 1, 1), "peeking": (len(STORES),) * 3}
+    )
     chaos.start()
     chaos.kill_at_random(soak_seconds)
     chaos.kill_all()

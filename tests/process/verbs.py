@@ -21,6 +21,7 @@ from django_raftsqlite.dbapi.freshness import Level, SeenState
 from django_raftsqlite.node import registry
 from django_raftsqlite.notices import listen, notify
 from django_raftsqlite.raft.member.leases import ReadLease
+from django_raftsqlite.storage.store import Store
 from django_raftsqlite.tokens import encode
 
 from . import fatal, histories
@@ -247,6 +248,8 @@ def append(padding: int = 0) -> bool:
 def sabotage_reads() -> None:
     """Serve the load's reads from the local file at every read level. The checkers must detect this fault."""
     histories.at_level = lambda _level, using=None: reads("local", using=using)
+    find = Store.find  # even at the level "local", a missing upload is a question for the leader
+    Store.find = lambda self, name, **_options: find(self, name, ask_leader=False)
 
 
 def sabotage_leases() -> None:

@@ -29,6 +29,7 @@ from django_raftsqlite.consistency import LEVELS, Level
 from tests.support.history import Recorder
 
 from .histories import SURELY_NOT, Histories
+from .keys import STORES
 from .stores import Stores
 
 OPENING_BALANCE = 1000
@@ -227,9 +228,13 @@ class Load:
         self._stop.wait(rng.uniform(0, 0.3))
 
     def _peeking(self, text: str, rng: random.Random) -> None:
-        """Read what is being stored, often enough to get read leases, and record that in the history."""
+        """Read what is being stored, often enough to get read leases, and record that in the history.
+
+        A process needs one such thread for each store, so that a read that waits hides no old answer of another.
+        """
+        store = STORES[int(text.split(".")[1].removeprefix("p"))]
         for number in range(10):
-            self._stores.read(f"{text}.{number}", rng)
+            self._stores.read(f"{text}.{number}", rng, store)
             self._stop.wait(0.06)
 
     def _audit(self, text: str, rng: random.Random) -> None:
