@@ -7,7 +7,8 @@ from functools import partial
 from typing import Any, Final
 
 from django.db import models
-from django.db.models.expressions import Col
+from django.db.models import functions
+from django.db.models.expressions import Col, Ref
 from django.db.models.sql import InsertQuery
 from django.db.models.sql import compiler as django_compiler
 
@@ -26,6 +27,8 @@ from .expressions import translation, translations_of
 from .types import SQLITE
 
 _ORDINARY_CONSTANTS: Final = frozenset((int, bool, type(None)))
+_SIMPLE_AGGREGATES: Final = frozenset((models.Sum, models.Avg))
+_NEVER_DECIMAL: Final = frozenset((models.Count, models.Exists, functions.Lower, functions.Upper, functions.Length))
 
 
 def _is_ordinary(node: Any) -> bool:
@@ -34,8 +37,26 @@ def _is_ordinary(node: Any) -> bool:
         is_constant = not hasattr(node.rhs, "as_sql") and not (type(node.rhs) is str and "\0" in node.rhs)
         return is_constant and _is_simple_column(node.lhs)
     if type(node) is models.OrderBy:
-        return type(getattr(node.expression, "source", node.expression)) is Col
-    return type(node) is models.Value and type(node.value) in _ORDINARY_CONSTANTS
+        source = getattr(node.expression, "source", node.expression)
+        return type(source) in {Col, models.Count}
+    if type(node) is Ref:
+        return _is_ordinary_result(node.get_source_expressions()[0])
+    if type(node) in _SIMPLE_AGGREGATES:
+        return _is_simple_column(node.source_expressions[0]) and not _declares_other_type(node)
+    return type(node) is models.Value and type(node.value) in _ORDINARY_CONSTANTS and not _declares_other_type(node)
+
+
+def _declares_other_type(node: Any) -> bool:
+    """Return whether a node has an ``output_field`` whose values may need more than Django's converters."""
+    field = vars(node).get("output_field")
+    return field is not None and type(field) not in types.SIMPLE_FIELDS
+
+
+def _is_ordinary_result(node: Any) -> bool:
+    """Return whether a selected node plainly is no decimal, so that its type need not be found."""
+    if type(node) in _NEVER_DECIMAL:
+        return not _declares_other_type(node)
+    return type(node) is Col or _is_ordinary(node)
 
 
 def _is_simple_column(node: Any) -> bool:
@@ -74,7 +95,7 @@ class Translating(KnowingForms, plain_compiler.WithinLimits):
     def get_converters(self, expressions: Any) -> Any:
         converters = super().get_converters(expressions)
         for place, node in enumerate(expressions):
-            if node and type(node) is not Col and (first := in_dialect(SQLITE, self._converter, node)):
+            if node and not _is_ordinary_result(node) and (first := in_dialect(SQLITE, self._converter, node)):
                 converters[place] = [first, *node.get_db_converters(self.connection)], node
         return converters
 
@@ -112,6 +133,12 @@ class SQLCompiler(SelectingExactly, Translating, plain_compiler.SQLCompiler):
         if not (self.query.annotations or self.query.combinator or self.column_types):
             return super().as_sql(*args, **kwargs)
         return self._checked(partial(super().as_sql, *args, **kwargs))
+
+    def _column(self, node: Any, common: types.Type | None) -> Any:
+        return None if common is None and _is_ordinary_result(node) else super()._column(node, common)
+
+    def _grouped_as_number(self, node: Any, sql: Any, alias: str | None) -> Any:
+        return (node, sql, alias) if _is_ordinary_result(node) else super()._grouped_as_number(node, sql, alias)
 
     def get_select(self, with_col_aliases: bool = False) -> Any:
         select, *others = super().get_select(with_col_aliases)
