@@ -8,14 +8,14 @@ from ...raft.member.admission import ADDRESS, CLUSTER, FOUNDED_ALONE, REPLACES, 
 from ...raft.member.bootstrap import is_sole_member
 from ...raft.net.handshake import Hello
 from ...raft.storage.log import RaftLog
-from ..api import NodeConfig
+from ..api import Discovery, NodeConfig
 from ..telemetry.releases import installed_release
 from . import members_file
 from .table import Caller, Log, Settings
 
 
 @runtime_checkable
-class Follows(Protocol):
+class Follows(Discovery, Protocol):
     """The ``discovery`` of a cluster that follows another."""
 
     @property
