@@ -266,13 +266,20 @@ def test_an_archive_with_kept_ids_and_postgresqls_functions_is_restored(unpack: 
     assert json.loads(run_site(PRESENT, folder, [restore], [books])[-1]) == expected
 
 
+_MARK = "from django.db import connection; from django_raftsqlite.postgresql import marker as m"
+MARKING = ["shell", "-c", f"{_MARK}; m.look_up(connection, m.MARK)"]
+"""Marks a fixture whose first tables came from raw SQL. It leaves the stored indexes as they are."""
+CONVERTING = ["raft", "compatibility"]
+"""The upgrade step for such a database."""
+
+
 def test_stored_inverted_indexes_serve_and_are_restored_from_the_archive(unpack, monkeypatch) -> None:
     monkeypatch.setenv("RAFTSQLITE_DEFAULT", AS_POSTGRESQL)
     folder = unpack("format8", "inverted")
     search = ["shell", "-c", "from tests.fixtures.articles import search; print(search())"]
     last = max(parse_name(path.name) for path in folder.rglob("*.entries.gz")).last
     restore = ["raft", "restore", "--storage", "backups", "--to-index", str(last), "--yes"]
-    for commands in ([search], [restore, search]):
+    for commands in ([MARKING, search], [restore, MARKING, search], [restore, CONVERTING, search]):
         assert json.loads(run_site(PRESENT, folder, commands, [])[-1]) == EXPECTED["format8"]["inverted"]
 
 
@@ -283,7 +290,7 @@ def test_stored_orders_of_text_serve_and_are_restored_from_the_archive(unpack, m
     read = ["shell", "-c", "import json; from tests.fixtures.people import read; print(json.dumps(read()))"]
     last = max(parse_name(path.name) for path in folder.rglob("*.entries.gz")).last
     restore = ["raft", "restore", "--storage", "backups", "--to-index", str(last), "--yes"]
-    for commands in ([read], [restore, read]):
+    for commands in ([MARKING, read], [restore, MARKING, read], [restore, CONVERTING, read]):
         assert json.loads(run_site(PRESENT, folder, commands, [])[-1]) == expected
 
 

@@ -19,7 +19,7 @@ from ...common.disks import free_bytes
 from ...exceptions import OperationalError
 from ...raft.engine.consensus import payload_of
 from ...raft.member.admission import is_joining
-from ...raft.member.bootstrap import leads_to_all, note_unlogged
+from ...raft.member.bootstrap import note_unlogged
 from ...raft.storage.log import LogFault, RaftLog
 from ...sqlite.entry import ItemKind, decode_entry, without_seen
 from ...sqlite.file.copying import NoSpace, duplicate
@@ -45,32 +45,6 @@ def is_alone(config: NodeConfig) -> bool:
             return False
         members = log.members
         return members.by_address.keys() == {config.address} if members.index else members_file.is_alone(config)
-
-
-def begins_from_log(config: NodeConfig) -> bool:
-    """Return whether the database file is missing and will be rebuilt from the log.
-
-    Raises OperationalError if the log cannot rebuild the file and there is no other member to copy from. The file may
-    have been deleted by accident, so the node must not silently start empty.
-    """
-    if (config.name.exists() and config.name.stat().st_size) or not _path(config).exists():
-        return False
-    with open_log(config) as log:
-        if leads_to_all(log):
-            logger.warning(
-                "node %s: %s is gone, and is rebuilt from the log in %s. To start over, delete both",
-                config.address,
-                config.name,
-                config.folder,
-            )
-            return True
-    if is_alone(config):
-        raise OperationalError(
-            f"{config.name} is gone, and the log in {config.folder} is not enough to rebuild it. Put the file back, "
-            "or a backup of it. To start with an empty database, delete that directory as well: rm -r "
-            f"{config.folder}"
-        )
-    return False
 
 
 def set_wal_aside(config: NodeConfig, aside: Path) -> None:
