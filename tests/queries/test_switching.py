@@ -11,9 +11,8 @@ from typing import Any
 
 import pytest
 from django.core.management import CommandError
-from django.db import IntegrityError, OperationalError, connection, connections
+from django.db import IntegrityError, OperationalError, connection, connections, transaction
 from django.db.models import Deferrable, F, UniqueConstraint
-from django.db.models.expressions import RawSQL
 from django.db.models.functions import Upper
 from django.db.utils import ConnectionHandler
 
@@ -311,8 +310,12 @@ def awkward_row(rng: random.Random) -> dict[str, Any]:
 
 
 def insert(site: Club, rows: list[dict[str, Any]]) -> None:
-    raw = ({name: RawSQL("%s", [value]) for name, value in row.items()} for row in rows)
-    site.receipts.bulk_create(site.receipts.model(**row) for row in raw)
+    """Store the values as they are, as Django's own backend may have. Ours would round or refuse some."""
+    with transaction.atomic(), connection.cursor() as cursor:
+        for row in rows:
+            columns = ", ".join(f'"{name}" = %s' for name in row)
+            key = site.receipts.create().pk
+            cursor.execute(f"UPDATE club_receipt SET {columns} WHERE id = %s", [*row.values(), key])
 
 
 @once
