@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 import sqlite3
-from contextlib import closing, contextmanager
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
@@ -17,7 +17,8 @@ from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.raft.net.history import log_end, marks
 from tests.support.audit import Shell, member_id
 from tests.support.endpoints import Authority
-from tests.support.nodes import DEADLINE, InProcessNodes, cluster, eventually, read, write
+from tests.support.lost_disks import grown_group_without_its_first_disk, lose_database
+from tests.support.nodes import DEADLINE, cluster, eventually, read, write
 
 both_rounds = pytest.mark.parametrize(
     ("question", "answer"), [("pre_vote", "pre_vote_reply"), ("request_vote", "response_vote")]
@@ -53,37 +54,6 @@ def test_an_empty_initial_member_votes_only_for_the_longest_log(tmp_path, clock,
     assert not shell.sent_of(answer)
     shell.receive("c", candidate(question, last))
     assert shell.sent_of(answer)
-
-
-@contextmanager
-def grown_group_without_its_first_disk(folder, count, *, highest=False, **credentials):
-    """Node 0 began alone, others joined, and then it lost its disk. It is stopped; its settings are unchanged."""
-    with closing(InProcessNodes(folder, count)) as made:
-        made.peers = first, *others = tuple(sorted(made.peers, reverse=highest))
-        for number, address in enumerate(made.peers):
-            way_in = {"peers": (), "join": (first,)} if number else {"peers": (first,)}
-            made.configs[number] = replace(made.configs[number], address=address, **way_in, **credentials)
-        founder = made.restart(0)
-        write(founder, "CREATE TABLE t AS SELECT 1 AS n")
-        for number, address in enumerate(others, 1):
-            founder.backend().change_members("add", address, learner=False, timeout=DEADLINE)
-            made.restart(number)
-        eventually(lambda: all(len(made.host(n).view.members.voters) == count for n in range(count)), "all vote")
-        made.settle()
-        founder.close()
-        lose_disk(made.configs[0])
-        made.configs[0] = replace(made.configs[0], founding_delay=DEADLINE)
-        yield made
-
-
-def lose_disk(config):
-    shutil.rmtree(config.folder)
-    lose_database(config)
-
-
-def lose_database(config):
-    for suffix in ("", "-wal", "-shm"):
-        config.name.with_name(config.name.name + suffix).unlink(missing_ok=True)
 
 
 @pytest.mark.parametrize("highest", [False, True], ids=["lowest address", "highest address"])

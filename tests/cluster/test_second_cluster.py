@@ -16,9 +16,8 @@ from django_raftsqlite.node.api import NodeConfig, TLSFiles
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.start.recovery import plan_recovery
 from tests.support.endpoints import Authority
+from tests.support.lost_disks import grown_group_without_its_first_disk, lose_disk
 from tests.support.nodes import DEADLINE, InProcessNodes, cluster, eventually, read, write
-
-from .test_bootstrapping import grown_group_without_its_first_disk, lose_disk
 
 OWN = "SELECT n FROM own"
 

@@ -16,5 +16,4 @@ def test_the_package_and_its_metadata_have_one_version() -> None:
 def test_the_changelog_begins_with_this_version_and_with_what_a_user_must_know() -> None:
     lines = (Path(__file__).parents[2] / "CHANGELOG.md").read_text().splitlines()
     headings = [line for line in lines if line.startswith("##")]
-    parts = ["Check your data", "Behaviour changes", "Upgrading", "New", "Fixed"]
-    assert headings[:6] == [f"## {__version__}", *(f"### {part}" for part in parts)]
+    assert headings[:4] == [f"## {__version__}", "### Upgrade steps", "### Check your data", "### Changes"]

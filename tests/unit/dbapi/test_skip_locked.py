@@ -52,9 +52,10 @@ def meanwhile(monkeypatch: pytest.MonkeyPatch, node: DirectNode, *statements: st
 
 @pytest.mark.parametrize("mode", ["", "IMMEDIATE", "EXCLUSIVE"])
 def test_a_poll_that_finds_nothing_takes_no_lease_and_writes_nothing(
-    db: dbapi.Connection, node: DirectNode, mode: str
+    db: dbapi.Connection, node: DirectNode, mode: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also where the worker asked for an exclusive transaction, as django-tasks-db does."""
+    monkeypatch.setattr(node, "await_current", lambda **_: None)  # as under a read lease
     before = len(node.submitted)
     node.fail_next = AssertionError("the node was asked")
     for _ in range(3):

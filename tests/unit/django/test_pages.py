@@ -278,7 +278,7 @@ def test_the_page_of_transactions(database: Any) -> None:
 
 @pytest.mark.usefixtures("database")
 def test_the_examples_of_read_levels() -> None:
-    names: dict[str, Any] = {"Product": Product, "Order": Order, "transaction": transaction}
+    names: dict[str, Any] = {"Product": Product, "Order": Order, "transaction": transaction, "MIDDLEWARE": []}
     names["shared_task"] = lambda task: SimpleNamespace(delay=Mock(wraps=task))
     names["pk"] = Product.objects.create(price=1, stock=7).pk
     with transaction.atomic():

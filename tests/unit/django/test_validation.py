@@ -13,7 +13,7 @@ from django.core import checks
 from django.db import connection, connections
 
 from django_raftsqlite import validation
-from django_raftsqlite.configuration import find_problems
+from django_raftsqlite.configuration import configure, find_problems
 from django_raftsqlite.node.start import members_file as roster
 from django_raftsqlite.raft.members import Members
 from django_raftsqlite.validation import check_alias, check_settings
@@ -111,9 +111,9 @@ def test_a_sole_initial_member_is_warned_once_its_group_has_grown(tmp_path: Path
     made = settings(tmp_path, node=peers[0], peers=peers[:1], secret="s" * 16)
     folder = tmp_path / "db.sqlite3.raft"
     folder.mkdir(mode=0o700)
-    roster.write(folder, Members.initial_members(peers[:1]), 0o600)
+    roster.write(configure("default", made).node, Members.initial_members(peers[:1]), b"id")
     assert ids(check_alias("default", made)) == []
-    roster.write(folder, Members.initial_members(peers), 0o600)
+    roster.write(configure("default", made).node, Members.initial_members(peers), b"id")
     assert ids(check_alias("default", made)) == ["raftsqlite.W005"]
 
 
@@ -123,15 +123,17 @@ def test_settings_that_name_others_than_the_group_has_are_warned_about(tmp_path:
     made = settings(tmp_path, node=peers[0], peers=peers, secret="s" * 16)
     folder = tmp_path / "db.sqlite3.raft"
     folder.mkdir(mode=0o700)
-    roster.write(folder, Members.initial_members(peers), 0o600)
+    roster.write(configure("default", made).node, Members.initial_members(peers), b"id")
     assert ids(check_alias("default", made)) == []
     changed = Members.initial_members([*peers[:2], "127.0.0.1:7104"]).add("127.0.0.1:7105", learner=True)
-    roster.write(folder, changed, 0o600)
+    roster.write(configure("default", made).node, changed, b"id")
     (message,) = check_alias("default", made)
     assert message.id == "raftsqlite.W005"
     assert "127.0.0.1:7104" in message.msg and "127.0.0.1:7105" not in message.msg
     assert 'Write "peers": ["127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7104"].' in message.hint
-    roster.write(folder, Members.initial_members(peers[1:]).add(peers[0], learner=False), 0o600)
+    roster.write(
+        configure("default", made).node, Members.initial_members(peers[1:]).add(peers[0], learner=False), b"id"
+    )
     assert ids(check_alias("default", made)) == [], "a newcomer must name itself"
     (folder / roster.NAME).write_text("{}")
     assert ids(check_alias("default", made)) == []
