@@ -31,7 +31,7 @@ def _open_transactions() -> list[Any]:
 class AfterCommit:
     """One transaction's unfinished cache work. It belongs to the thread of its connection.
 
-    Only Django's list of ``on_commit`` hooks refers to it, so a rollback discards it.
+    It counts only while its hook is among Django's ``on_commit`` hooks, so a rollback discards it.
     """
 
     def __init__(self, connection: Any) -> None:
@@ -41,8 +41,14 @@ class AfterCommit:
         self._deleted: dict[Delete, set[str]] = {}
         self._claimed: set[str] = set()
         self._failure: Error | None = None
+        self._place = len(connection.run_on_commit)
         connection.on_commit(self._run)
         connection.on_commit(self._raise_failure)
+
+    def is_pending(self) -> bool:
+        """Return whether the hook has neither run nor been discarded. A savepoint's rollback moves no earlier hook."""
+        hooks = self._connection.run_on_commit
+        return self._place < len(hooks) and bool(hooks[self._place][1] == self._run)
 
     def repeat(self, delete: Delete, names: Iterable[str]) -> None:
         """Delete entries again after COMMIT, because until then other requests can fill them from the old rows."""
@@ -62,7 +68,6 @@ class AfterCommit:
 
     @runs_first
     def _run(self) -> None:
-        _pending.pop(id(self._connection), None)
         for delete, names in self._deleted.items():
             try:
                 if names and self._may_have_changed():
@@ -88,16 +93,18 @@ class AfterCommit:
             raise self._failure
 
 
-_pending: WeakValueDictionary[int, AfterCommit] = WeakValueDictionary()
+_latest: WeakValueDictionary[int, AfterCommit] = WeakValueDictionary()
+"""By the id of a connection, to spare a search of its hooks. A traceback can keep an ended transaction's here."""
 
 
 def after_commit(*, create: bool = True) -> list[AfterCommit]:
     """Return the unfinished work of each of the caller's connections whose transaction will run its hooks."""
     found = []
     for connection in filter(will_commit, _open_transactions()):
-        work = _pending.get(id(connection))
-        if work is None and create:
-            work = _pending[id(connection)] = AfterCommit(connection)
-        if work is not None:
+        work = _latest.get(id(connection))
+        if work is not None and work.is_pending():
+            found.append(work)
+        elif create:
+            work = _latest[id(connection)] = AfterCommit(connection)
             found.append(work)
     return found

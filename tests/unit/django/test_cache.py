@@ -383,6 +383,20 @@ def test_a_deletion_that_cannot_be_repeated_raises_after_the_projects_hooks(
 
 
 @pytest.mark.usefixtures("site")
+def test_a_deletion_is_repeated_while_the_error_of_an_earlier_one_is_still_held(
+    cache: GroupCache, node: ProcessNode
+) -> None:
+    with without_writes(node), pytest.raises(errors.Unavailable) as held, writing():
+        cache.delete("a")
+    with writing():
+        with without_writes(node), pytest.raises(errors.Unavailable) as held_too, writing():
+            cache.delete("a")
+        cache.delete("price")
+        write_elsewhere(node, cache, "price", 1)
+    assert cache.get("price") is None, (held, held_too)
+
+
+@pytest.mark.usefixtures("site")
 def test_a_write_that_would_wait_for_its_own_transaction_is_refused() -> None:
     with writing(), pytest.raises(ImproperlyConfigured, match="would wait for your own transaction"):
         GroupCache("shop", {}).set("a", 1)
