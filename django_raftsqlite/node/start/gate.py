@@ -11,7 +11,7 @@ from ..api import NodeConfig
 from ..integrity.note import FileNote
 from .adoption import open_log
 from .refusals import explain
-from .situation import is_unmounted, log_state, named_peers, peers_state, settings_state
+from .situation import Follows, is_unmounted, log_state, named_peers, peers_state, settings_state
 from .table import Course, File, Obstacle, Situation, decide
 
 
@@ -30,9 +30,13 @@ def course_for(config: NodeConfig, log: RaftLog | None, file: File, detail: str 
 
 
 def check_before_folder(config: NodeConfig) -> None:
-    """Decide on a deployed machine without data, before a new folder hides that. Raises OperationalError."""
-    if is_unmounted(config):
-        course_for(config, None, File.KEPT)
+    """Decide on a deployed machine without data, before a new folder hides that. Raises OperationalError.
+
+    A follower may have been added since the first deploy, so the cluster that it follows decides.
+    """
+    first = config.discovery.config if isinstance(config.discovery, Follows) else config
+    if is_unmounted(first):
+        course_for(first, None, File.KEPT)
 
 
 class TableGate:

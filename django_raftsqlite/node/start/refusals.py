@@ -28,7 +28,7 @@ _TEXTS = {
         'To rejoin, write OPTIONS["join"] = [the address of a member] instead of "peers". To start over, {move_aside}'
     ),
     Obstacle.NO_DATA: (
-        "this machine has been deployed, but {name.parent} holds no database. Mount the disk for the data. If it is "
+        "this machine has been deployed, but its database {name} is missing. Mount the disk for the data. If it is "
         "lost, run `sh machines/deploy.sh --no-migrate` in the project, and then `raft restore`. To begin with an "
         "empty database, create the directory {folder} for the service's user"
     ),

@@ -57,11 +57,11 @@ def _without_members(config: NodeConfig) -> Log:
 
 
 def is_unmounted(config: NodeConfig) -> bool:
-    """Return whether a machine that has finished a deploy has no database at all."""
+    """Return whether a machine that has finished a deploy has neither this database nor its folder."""
     release = installed_release()
     if release is None or not release["number"]:
         return False
-    return not config.name.exists() and not any(config.name.parent.glob("*.raft"))
+    return not config.name.exists() and not config.folder.exists()
 
 
 def _awaits_other_founders(config: NodeConfig, log: RaftLog) -> bool:

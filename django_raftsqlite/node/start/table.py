@@ -19,7 +19,7 @@ class Log(Enum):
     LOST = auto()
     """The same, but the folder still lists other members."""
     UNMOUNTED = auto()
-    """A deploy has finished on this machine, but the directory for the data has no node's folder."""
+    """A deploy has finished on this machine, but the database and the node's folder are missing."""
     ALONE = auto()
     """The node is the only member, and there never was another."""
     LAST = auto()

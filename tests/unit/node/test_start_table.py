@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from django_raftsqlite.configuration.following import FirstGroup
 from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.start.gate import check_before_folder
@@ -74,6 +75,20 @@ def test_a_deployed_machine_founds_no_site_on_a_missing_disk(
         config.folder.mkdir()
     with pytest.raises(OperationalError, match="Mount the disk") if is_refused else nullcontext():
         check_before_folder(config)
+
+
+def test_no_other_database_hides_a_missing_disk(tmp_path, monkeypatch):
+    (tmp_path / "release").write_text("1 abc abc\n")
+    monkeypatch.setenv(RELEASE_FILE, str(tmp_path / "release"))
+    first = NodeConfig(tmp_path / "db.sqlite3", "a:1", ("a:1",), secret="s" * 16)
+    follows = FirstGroup("default", 100, first)
+    follower = NodeConfig(tmp_path / "cache.sqlite3", "a:101", (), secret="s" * 16, discovery=follows)
+    (tmp_path / "other.sqlite3.raft").mkdir()
+    for config in (first, follower):
+        with pytest.raises(OperationalError, match=r"db\.sqlite3 is missing"):
+            check_before_folder(config)
+    first.folder.mkdir()
+    check_before_folder(follower)  # which a later deploy has added
 
 
 def as_markdown(row):
