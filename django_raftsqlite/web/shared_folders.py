@@ -2,7 +2,7 @@
 
 Otherwise two machines would give one name to different files, and a row would lead to another user's file.
 
-A folder on a network file system counts as shared. Any other must show that it is: each member leaves a mark in its
+A folder on a known network file system counts as shared. Any other must show that it is: each member leaves a mark in its
 folders, and a folder is shared if it has the marks of a majority of the voters. Only one folder can have those.
 
 Django has no hook before a storage is used, so two methods of FileSystemStorage are wrapped.
@@ -52,11 +52,20 @@ class UploadFolder(NamedTuple):
     alias: str
     field: str | None
 
+    def takes_marks(self) -> bool:
+        """Return False for the working directory of a project that shows no sign of having uploads."""
+        return self.field is not None or bool(cast("FileSystemStorage", default_storage).base_location)
+
     def fault(self) -> str | None:
         """Return why this machine must not use the folder, or None if it may."""
         node = configure(self.alias, connections.settings[self.alias]).node
         if members_file.is_alone(node) or _is_on_the_network(self.path):
             return None
+        if not self.takes_marks():
+            return (
+                f'MEDIA_ROOT is not set, so STORAGES["default"] keeps its files in {self.path}. The cluster\'s other '
+                "machines would lack each upload. If they share a folder, set MEDIA_ROOT to it."
+            )
         _leave_mark(self.path, node.address)
         voters = _voters(node)
         absent = sorted(voter for voter in voters if not _has_mark(self.path, voter))
@@ -79,7 +88,7 @@ def upload_folders() -> Iterator[UploadFolder]:
             if path is not None and (alias := router.db_for_write(model)) in ours:
                 yield UploadFolder(path, alias, str(field))
     path = _local_folder(default_storage)
-    if DEFAULT_DB_ALIAS in ours and path is not None and cast("FileSystemStorage", default_storage).base_location:
+    if DEFAULT_DB_ALIAS in ours and path is not None:
         yield UploadFolder(path, DEFAULT_DB_ALIAS, None)
 
 
@@ -112,8 +121,9 @@ def _guarded(method: Callable[..., str]) -> Callable[..., str]:
 
 
 def _require_shared(path: Path) -> None:
-    for folder in upload_folders():
-        if folder.path == path and (fault := folder.fault()) is not None:
+    folders = [folder for folder in upload_folders() if folder.path == path]
+    for folder in [each for each in folders if each.takes_marks()] or folders:
+        if (fault := folder.fault()) is not None:
             raise ImproperlyConfigured(f"{fault} {SHARING_ADVICE}")
 
 
@@ -123,7 +133,7 @@ def _mark_folders_of_cluster(using: str, node: str, **_signal: Any) -> None:
 
 
 def _mark_folders(using: str, node: str, **_signal: Any) -> None:
-    for path in {folder.path for folder in upload_folders() if folder.alias == using}:
+    for path in {folder.path for folder in upload_folders() if folder.alias == using and folder.takes_marks()}:
         if not _is_on_the_network(path):
             _leave_mark(path, node)
 
@@ -134,14 +144,20 @@ def _voters(node: NodeConfig) -> frozenset[str]:
 
 
 def _is_on_the_network(path: Path) -> bool:
-    kind = file_system_of(path) or ""
-    return kind in NETWORK_FILE_SYSTEMS | HOST_FILE_SYSTEMS or kind.startswith("fuse.")
+    return file_system_of(path) in NETWORK_FILE_SYSTEMS
 
 
 def _mark_of(path: Path, member: str) -> Path:
     """Return a member's mark. Its name depends on the inode of the marks' folder, so a copy of it does not count."""
     marks = path / MARKS
-    return marks / hashlib.sha256(f"{marks.stat().st_ino} {member}".encode()).hexdigest()
+    inode = marks.stat().st_ino if _has_lasting_inodes(path) else 0
+    return marks / hashlib.sha256(f"{inode} {member}".encode()).hexdigest()
+
+
+def _has_lasting_inodes(path: Path) -> bool:
+    """Return False for the file systems on which each machine may make up its own numbers."""
+    kind = file_system_of(path) or ""
+    return kind not in HOST_FILE_SYSTEMS and kind.partition(".")[0] != "fuse"
 
 
 def _has_mark(path: Path, member: str) -> bool:
