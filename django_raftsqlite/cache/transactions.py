@@ -46,7 +46,7 @@ class AfterCommit:
         connection.on_commit(self._raise_failure)
 
     def is_pending(self) -> bool:
-        """Return whether the hook has neither run nor been discarded. A savepoint's rollback moves no earlier hook."""
+        """Return whether the hook has neither run nor been discarded. A rollback moves no earlier hook."""
         hooks = self._connection.run_on_commit
         return self._place < len(hooks) and bool(hooks[self._place][1] == self._run)
 

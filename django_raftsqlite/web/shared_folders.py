@@ -2,8 +2,8 @@
 
 Otherwise two machines would give one name to different files, and a row would lead to another user's file.
 
-A folder on a known network file system counts as shared. Any other must show that it is: each member leaves a mark in its
-folders, and a folder is shared if it has the marks of a majority of the voters. Only one folder can have those.
+A folder on a known network file system counts as shared. Any other must show that it is: each member leaves a mark
+in its folders, and a folder is shared if it has the marks of a majority of the voters. Only one can have those.
 
 Django has no hook before a storage is used, so two methods of FileSystemStorage are wrapped.
 """
