@@ -838,16 +838,13 @@ class Executor:
         """Catch up with the cluster after a write failed to prepare, and return whether to prepare the write again.
 
         An ``error`` such as "no such table" may only mean that this node has not applied a migration yet. So the call
-        waits until all committed entries are applied. This is done only for writes in autocommit mode.
+        waits until all committed entries are applied, or raises. This is done only for writes in autocommit mode.
         """
         if self.transaction is not None or not isinstance(error, apsw.SQLError) or "syntax error" in str(error):
             return False
         if traits(sql).verb not in DML | DEFINING:
             return False
-        try:
-            self._node.read_barrier(timeout=self.timeout)
-        except OperationalError:
-            return False
+        self._node.read_barrier(timeout=self.timeout)
         return True
 
     def _classified_after(self, error: Exception, sql: Any) -> Classified:

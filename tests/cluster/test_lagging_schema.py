@@ -7,7 +7,8 @@ from unittest import mock
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.dbapi.freshness import LOCAL
+from django_raftsqlite.dbapi.freshness import LOCAL, Freshness
+from django_raftsqlite.exceptions import Unavailable
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
 from tests.support.nodes import cluster, read, write
 
@@ -60,16 +61,18 @@ def test_a_table_that_no_node_has_is_still_missing(follower):
         follower.execute("INSERT INTO nowhere VALUES (1)")
 
 
-def test_without_a_leader_the_error_still_names_the_table(tmp_path):
+def test_without_a_leader_no_table_is_said_to_be_missing(tmp_path):
     with cluster(tmp_path, 2, durable=False) as pair:
         pair.quiet()
         node = pair.nodes[0]
         pair.nodes[1].close()
-        with (
-            closing(dbapi.connect(replace(node.config, timeout=0.2), node=node)) as connection,
-            pytest.raises(dbapi.OperationalError, match="no such table: nowhere"),
-        ):
-            connection.execute("INSERT INTO nowhere VALUES (1)")
+        config = replace(node.config, timeout=0.2)
+        with closing(dbapi.connect(config, node=node, reads=lambda: Freshness("leader"))) as connection:
+            for sql in ("DELETE FROM nowhere", "SELECT * FROM nowhere", "WITH a AS (SELECT 1) SELECT * FROM nowhere"):
+                with pytest.raises(Unavailable):
+                    connection.execute(sql)
+            with pytest.raises(Unavailable):
+                connection.executemany("INSERT INTO nowhere VALUES (?)", [(1,), (2,)])
 
 
 def test_a_locking_read_of_a_new_table_locks_whatever_its_text(trio, follower):
