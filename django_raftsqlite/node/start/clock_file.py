@@ -36,6 +36,10 @@ LEAP_MS = 100
 Attached processes learn of the jump by reading the file.
 """
 ASK_INTERVAL_SECONDS = 0.02
+SETTING_MS = 900_000
+"""How long after a start the wall clock may still be set. A machine without a battery boots in the past."""
+STEP_MS = 1000
+"""The least jump of the wall clock that shows that it has been set."""
 
 
 def wall_clock() -> int:
@@ -43,11 +47,23 @@ def wall_clock() -> int:
     return time.time_ns() // 1_000_000
 
 
+class Downtime(NamedTuple):
+    """A time without power that is not measured for good: it began at this log ``time`` and ``wall`` clock.
+
+    From the uptime ``until`` on, a wall clock that is past the beginning counts as right.
+    """
+
+    time: int
+    wall: int
+    until: int
+
+
 class Reading(NamedTuple):
     """The content of the clock file: the log ``time`` at an ``uptime`` of one ``boot``, and at a ``wall`` clock.
 
     ``ceiling`` is a log time that the host has not passed, since the host raises it in advance. After a reboot, the
-    next host continues from the ceiling at least, so that the log time never goes back.
+    next host continues from the ceiling at least, so that the log time never goes back. ``downtime`` is left for the
+    next host within this boot to measure.
     """
 
     time: int
@@ -55,6 +71,7 @@ class Reading(NamedTuple):
     boot: str
     ceiling: int
     wall: int
+    downtime: Downtime | None = None
 
     def continued(self) -> int | None:
         """Return the current log time: the stored time plus the uptime that has passed since.
@@ -75,10 +92,13 @@ def read(folder: Path) -> Reading | None:
     try:
         written = {"wall": path.stat().st_mtime_ns // 1_000_000}  # before format 12, the file has no wall clock
         reading = Reading(**written | json.loads(path.read_text()))
+        if reading.downtime is not None:
+            reading = reading._replace(downtime=Downtime(*reading.downtime))
     except (OSError, ValueError, TypeError) as error:
         raise_if_interruption(error)
         return None
-    return reading if all(map(is_log_time, (reading.time, reading.uptime, reading.ceiling, reading.wall))) else None
+    times = (reading.time, reading.uptime, reading.ceiling, reading.wall, *(reading.downtime or ()))
+    return reading if all(map(is_log_time, times)) else None
 
 
 def host_time(folder: Path) -> int:
@@ -124,11 +144,14 @@ class ClockFile(NodePart):
         self._written: Reading | None = None
         self._writing = self._failing = False
         self._before = before = read(config.folder)
-        self._awaits_wall_clock = False
+        self._downtime: Downtime | None = None
         self.on_known: Callable[[], object] = lambda: None
         continued = None if before is None else before.continued()
         if before is not None:
             clock.advance(before.ceiling if continued is None else continued)
+        if before is not None and continued is not None:
+            self._downtime = before.downtime
+            self._count_downtime_late()
         clock.known = continued is not None
 
     def start(self) -> None:
@@ -151,7 +174,8 @@ class ClockFile(NodePart):
             if view.role != "leader" or not view.members.quorum({self._config.address, *reports}):
                 return
             times = [self._estimate(), *(each.get("log_time_estimate") for each in reports.values())]
-            self._awaits_wall_clock = self._before is not None and wall_clock() < self._before.wall
+            if self._before is not None:
+                self._downtime = Downtime(self._before.time, self._before.wall, uptime() + SETTING_MS)
         clock.advance(max(filter(is_log_time, times), default=0))
         clock.known = True
         self.on_known()
@@ -160,10 +184,15 @@ class ClockFile(NodePart):
         return 0 if self._before is None else self._before.estimated()
 
     def _count_downtime_late(self) -> None:
-        """Add the time without power once the wall clock is set. A machine without a battery boots in the past."""
-        if self._awaits_wall_clock and self._before is not None and wall_clock() >= self._before.wall:
-            self._awaits_wall_clock = False
-            self._log_time.advance(self._estimate())
+        """Add the time without power once the wall clock is set. No later jump counts."""
+        downtime = self._downtime
+        if downtime is None or (passed := wall_clock() - downtime.wall) < 0:
+            return
+        is_set = downtime.time + passed - self._log_time.now() >= STEP_MS
+        if is_set:
+            self._log_time.advance(downtime.time + passed)
+        if is_set or uptime() >= downtime.until:
+            self._downtime = None
 
     def tick(self, tick: Tick) -> None:
         """Rewrite the file if the log time is close to the stored upper bound, or has jumped forward."""
@@ -178,7 +207,7 @@ class ClockFile(NodePart):
             or now - written.time > moment - written.uptime + LEAP_MS
         ):
             self._writing = True
-            self._written = reading = Reading(now, moment, boot(), now + AHEAD_MS, wall_clock())
+            self._written = reading = Reading(now, moment, boot(), now + AHEAD_MS, wall_clock(), self._downtime)
             self._worker.run(lambda: self._put(reading), self._done)
 
     def close(self) -> None:
@@ -189,7 +218,7 @@ class ClockFile(NodePart):
         self._worker.close()
         if self._log_time.known:
             now = self._log_time.now()
-            self._put(Reading(now, uptime(), boot(), now, wall_clock()))
+            self._put(Reading(now, uptime(), boot(), now, wall_clock(), self._downtime))
 
     def _done(self, _result: object) -> None:
         self._writing = False

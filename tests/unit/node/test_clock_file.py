@@ -13,7 +13,7 @@ import pytest
 
 from django_raftsqlite.node.interfaces import Tick
 from django_raftsqlite.node.start import clock_file
-from django_raftsqlite.node.start.clock_file import AHEAD_MS, NAME, ClockFile, host_time
+from django_raftsqlite.node.start.clock_file import AHEAD_MS, NAME, SETTING_MS, ClockFile, host_time
 from django_raftsqlite.node.telemetry.clocks import LogTime
 from tests.support.clocks import Clock
 
@@ -114,6 +114,31 @@ def test_a_machine_that_boots_in_the_past_counts_its_downtime_when_its_clock_is_
         machine.wall = wall
         file.tick(tick())
         assert time.now() == DAY * 1000
+
+
+@pytest.mark.parametrize("boots", [-TODAY, 0], ids=["in the past", "at the time of its shutdown"])
+@pytest.mark.parametrize("restarts", [True, False])
+def test_the_downtime_counts_whichever_host_sees_the_clock_set(machine: Machine, boots: int, restarts: bool) -> None:
+    machine.host(33)[1].close()
+    machine.reboot(boots)
+    time, file = machine.host(2)
+    if restarts:
+        file.close()
+    machine.wall = TODAY + DAY
+    if restarts:
+        time, file = machine.host()
+    file.tick(tick())
+    assert time.now() == DAY * 1000
+
+
+def test_a_jump_long_after_a_reboot_counts_for_nothing(machine: Machine) -> None:
+    machine.host()[1].close()
+    machine.reboot()
+    time, file = machine.host(SETTING_MS // 1000)
+    machine.wall += DAY
+    file.tick(tick())
+    file.close()
+    assert time.now() == machine.host()[0].now() == SETTING_MS
 
 
 @pytest.mark.parametrize(
