@@ -283,7 +283,7 @@ def test_the_examples_of_read_levels() -> None:
     names["pk"] = Product.objects.create(price=1, stock=7).pk
     with transaction.atomic():
         names["order"] = Order.objects.create()
-        exec("".join(blocks("reads.md", "python") + blocks("modes.md", "python")[:-1]), names)
+        exec("".join(blocks("reads.md", "python") + blocks("modes.md", "python")), names)
     assert names["stock"] == 7
     names["send_invoice"].delay.assert_called_once()
     names["dashboard"](None)
