@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import shlex
+from itertools import chain, count
+from pathlib import Path
 
 from ...raft.member.admission import ADDRESS
 from ...raft.storage.log import RaftLog
@@ -14,14 +17,14 @@ from .table import Obstacle, Situation
 _TEXTS = {
     Obstacle.OWN_CLUSTER: (
         "{folder} holds a cluster of its own, but the settings name other machines. Its data stays in {name}. To "
-        "join their cluster, {move_aside}. To let them join this one instead, remove "
-        '"join" and "peers" from this machine\'s settings until they have joined'
+        "join their cluster, {move_aside}, and do the same for each database that follows this one. To let them join "
+        'this one instead, remove "join" and "peers" from this machine\'s settings until they have joined'
     ),
     Obstacle.CLAIMED: (
         "{detail} counts {address} as a member of a cluster whose data this machine does not have. What this machine "
-        'has stored stays in {name}. To join that cluster, {move_aside}, and write OPTIONS["join"] = ["{detail}"] '
-        'instead of "peers". To keep this data instead, stop that cluster for good, and run `manage.py raft recover '
-        "--members {address}`"
+        "has stored stays in {name}. To join that cluster, {move_aside}, do the same for each database that follows "
+        'this one, and write OPTIONS["join"] = ["{detail}"] instead of "peers". To keep this data instead, stop that '
+        "cluster for good, and run `manage.py raft recover --members {address}`"
     ),
     Obstacle.LOG_LOST: (
         "{folder} belongs to a member of a cluster, but its log is gone, and the settings would start a new cluster. "
@@ -85,7 +88,7 @@ def explain(
     - ``config`` and ``log`` are the node's.
     - ``detail`` is the address of the peer that dialled, or SQLite's error.
     """
-    name = config.name
+    name, aside = config.name, _free_name(config.name.parent)
     texts = _TEXTS | _OF_FOLLOWERS if isinstance(config.discovery, Follows) else _TEXTS
     return texts[obstacle].format(
         name=name,
@@ -97,6 +100,12 @@ def explain(
         detail=detail,
         situation=", ".join(map(str, situation)),
         how_to_load=how_to_load(config),
-        move_aside=f"stop this machine's processes, run `mkdir aside && mv {shlex.quote(name.name)}* aside` in "
+        move_aside=f"stop this machine's processes, run `mkdir {aside} && mv {shlex.quote(name.name)}* {aside}` in "
         f"{name.parent}",
     )
+
+
+def _free_name(folder: Path) -> str:
+    """Return a name for a new directory in ``folder``, since another database may have been moved aside before."""
+    names = chain(["aside"], (f"aside{number}" for number in count(2)))
+    return next(name for name in names if not os.path.lexists(folder / name))

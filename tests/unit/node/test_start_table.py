@@ -61,6 +61,12 @@ def test_a_refusal_names_the_place_and_what_to_type(refusal):
     )
 
 
+def test_the_advice_works_after_another_database_was_moved_aside(tmp_path):
+    (tmp_path / "aside").mkdir()
+    text = explain(Obstacle.OWN_CLUSTER, ALL[0], NodeConfig(tmp_path / "db.sqlite3", "a:1", ("a:1",)), None)
+    assert "mkdir aside2 && mv db.sqlite3* aside2" in text
+
+
 @pytest.mark.parametrize(
     ("deploys", "has_folder", "join", "is_refused"),
     [(1, False, (), True), (0, False, (), False), (1, True, (), False), (1, False, ("b:1",), False)],
