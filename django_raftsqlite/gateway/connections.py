@@ -25,8 +25,8 @@ django_errors = ErrorWrapper(SimpleNamespace(Database=exceptions))
 
 
 def has_node(connection: Any) -> bool:
-    """Return whether a Django connection uses this backend."""
-    return connection.Database is dbapi
+    """Return whether a Django connection uses this backend. That of an empty alias has no driver at all."""
+    return getattr(connection, "Database", None) is dbapi
 
 
 def require_node(connection: Any) -> None:

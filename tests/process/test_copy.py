@@ -17,6 +17,7 @@ DATABASES["berlin"] = {"ENGINE": "django.db.backends.sqlite3", "NAME": "berlin.s
 DATABASES["empty"] = {"ENGINE": "django.db.backends.sqlite3", "NAME": "empty.sqlite3"}
 DATABASES["nameless"] = {"ENGINE": "django.db.backends.sqlite3"}
 DATABASES["same"] = {"ENGINE": "django.db.backends.sqlite3", "NAME": "./db.sqlite3"}
+SILENCED_SYSTEM_CHECKS = ["raftsqlite.E072"]  # so that raft copy itself must refuse "same"
 OPTIONS["isolation_level"] = "read committed"
 """
 IN, OUT = "copy --from pg --to default --yes", "copy --from default --to pg --yes"
