@@ -47,10 +47,8 @@ class DatabaseFeatures(SQLiteDatabaseFeatures):
         # Added by Django when the standard library's SQLite is older than 3.47.
         skips.pop("SQLite does not parse escaped double quotes in the JSON path notation", None)
         skips |= {
-            "The test expects that a cast loses the microseconds": {
+            "The test expects a loss that is avoided here: of microseconds, or of a text that is no number": {
                 "db_functions.comparison.test_cast.CastTests.test_cast_from_db_datetime_to_time",
-            },
-            "The test expects that SQLite takes any text for a number": {
                 "expressions.tests.IterableLookupInnerExpressionsTests."
                 "test_expressions_not_introduce_sql_injection_via_untrusted_string_inclusion",
             },

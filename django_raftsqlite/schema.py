@@ -13,8 +13,9 @@ from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.backends.ddl_references import Statement
 from django.db.backends.sqlite3.schema import DatabaseSchemaEditor as SQLiteSchemaEditor
 from django.db.backends.utils import strip_quotes
-from django.db.models import OrderBy
+from django.db.models import DecimalField, OrderBy
 
+from .common.properties import cached_property
 from .migrating import locking
 from .migrating.advice import advice_for
 from .migrating.declarations import require_fields
@@ -22,7 +23,7 @@ from .migrating.dropping import drop_references, drop_views, dropping_columns
 from .migrating.foreign_keys import WrittenTables, cascading
 from .migrating.in_place import InPlace
 from .migrating.losses import RefusingLosses
-from .migrating.rebuild import Participant, Rebuild
+from .migrating.rebuild import Converting, KeepingRowids, Participant, Rebuild
 from .migrating.sequences import with_sequences
 from .migrating.skipping import Skipper
 from .migrating.undeclared import KeepingUndeclared, Undeclared, replacing_kept
@@ -57,7 +58,14 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
     """Whether a migration may get past SQL that only PostgreSQL understands."""
     being_removed: frozenset[str] = frozenset()
     """The names of the constraints and indexes that the running rebuild is meant to drop or redefine."""
-    _participants: tuple[type[Participant], ...] = (RefusingLosses, KeepingWatches, KeepingUndeclared, KeepingEntries)
+    copies_rows = True
+    """False in a trial of rebuilds, which the caller must roll back."""
+    alters_key = False
+    """Whether the running ``alter_field()`` changes a column that foreign keys may refer to, and must then follow."""
+    _participants: tuple[type[Participant], ...] = (
+        *(RefusingLosses, KeepingWatches, KeepingUndeclared, KeepingEntries),
+        *(KeepingRowids, Converting),
+    )
     """What takes part in each rebuild, from the outermost to the innermost."""
     _rebuild: Rebuild | None = None
     _missing_companions: list[Companion] | None = None
@@ -150,6 +158,22 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
 
     update_inverted_indexes = update_derived_indexes  # a released name
 
+    # ---- values
+
+    @cached_property
+    def conversions(self) -> Any:
+        """The conversions of the running ``alter_field()``."""
+        from .lossless.columns import Conversions  # noqa: PLC0415 - start-up needs none of the translations
+
+        return Conversions(self)
+
+    def effective_default(self, field):
+        if getattr(self.connection, "compatibility", None) != "sqlite" or not isinstance(field, DecimalField):
+            return super().effective_default(field)
+        from .lossless.assignment import assigned_constant  # noqa: PLC0415 - the same
+
+        return assigned_constant(field, self._effective_default(field), self.connection)  # type: ignore[attr-defined]
+
     # ---- changes in place
 
     def add_field(self, model, field):
@@ -165,6 +189,14 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
                 super().remove_field(model, field)
 
     def _alter_field(self, model, old_field, new_field, *args, **kwargs):
+        before, self.alters_key = self.alters_key, self.alters_key or old_field.unique or new_field.unique
+        try:
+            with self.conversions.altering(old_field, new_field):
+                self._alter_column(model, old_field, new_field, *args, **kwargs)
+        finally:
+            self.alters_key = before
+
+    def _alter_column(self, model: Any, old_field: Any, new_field: Any, *args: Any, **kwargs: Any) -> None:
         is_renamed = old_field.column != new_field.column
         is_renamed = is_renamed and self.column_sql(model, old_field) == self.column_sql(model, new_field)
         for pending in [each for each in self.deferred_sql if is_renamed and isinstance(each, Statement)]:

@@ -35,7 +35,7 @@ def of_constraints(configurations: Mapping[str, Configuration]) -> Iterator[chec
 def of_decimals(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:
     """Warn of the fields with so many places that a third does not fit."""
     for alias, configuration in configurations.items():
-        if configuration.compatibility != "postgresql" or configuration.round_decimals:
+        if configuration.round_decimals:
             continue
         ours = (model for model in apps.get_models() if router.allow_migrate_model(alias, model))
         if names := [str(field) for model in ours for field in model._meta.local_fields if _refuses_a_third(field)]:

@@ -26,39 +26,38 @@ def of_models(configurations: Mapping[str, Configuration]) -> Iterator[checks.Ch
 
 def of_model(model: Any) -> Iterator[checks.CheckMessage]:
     """Refuse the parts of one model."""
-    yield from _of_divisions(model)
+    yield from _of_decimals(model)
     yield from _of_unique_constraints(model)
 
 
-def _of_divisions(model: Any) -> Iterator[checks.CheckMessage]:
-    for name, expression in _computed_parts(model):
-        if _drops_fraction(model, expression):
+def _of_decimals(model: Any) -> Iterator[checks.CheckMessage]:
+    for name, expression, field in _computed_parts(model):
+        if fault := _fault_of(model, expression, field):
             yield checks.Error(
-                f"{name} divides a decimal. In a schema, SQLite computes 10.00 / 4 as 2, and 5.50 % 2 as 1.",
-                hint='Write a constant with a point, such as Decimal("4.0"), or Cast() the divisor to a FloatField. '
-                "For a remainder, use Mod(). Or use the PostgreSQL setup.",
+                f"{name} {fault.what}",
+                hint=f"{fault.remedy} Or use the PostgreSQL setup.",
                 obj=model,
                 id="raftsqlite.E060",
             )
 
 
-def _computed_parts(model: Any) -> Iterator[tuple[str, Any]]:
-    """Yield the description and each expression or condition of a model's generated fields and constraints."""
+def _computed_parts(model: Any) -> Iterator[tuple[str, Any, Any]]:
+    """Yield the description, the expression and any output field of each generated field and constraint."""
     for field in model._meta.local_fields:
         if getattr(field, "generated", False):
-            yield f"The generated field {field.name}", field.expression
+            yield f"The generated field {field.name}", field.expression, field.output_field
     for constraint in model._meta.constraints:
         for each in (getattr(constraint, "condition", None), *getattr(constraint, "expressions", ())):
             if hasattr(each, "resolve_expression"):
-                yield f"The constraint {constraint.name}", each
+                yield f"The constraint {constraint.name}", each, None
 
 
-def _drops_fraction(model: Any, expression: Any) -> bool:
-    from ..lossless.schemas import drops_fraction  # noqa: PLC0415 - most commands need none of the translations
+def _fault_of(model: Any, expression: Any, field: Any) -> Any:
+    from ..lossless.inexact import fault_of  # noqa: PLC0415 - most commands need none of the translations
 
     with suppress(FieldError, TypeError, ValueError):  # Django's own checks name a faulty expression
-        return drops_fraction(expression.resolve_expression(Query(model, alias_cols=False), allow_joins=False))
-    return False
+        return fault_of(expression.resolve_expression(Query(model, alias_cols=False), allow_joins=False), field)
+    return None
 
 
 def _of_unique_constraints(model: Any) -> Iterator[checks.CheckMessage]:

@@ -7,5 +7,8 @@ NULL in an order. A schema always gets Django's SQL, so that plain SQLite can st
 - ``types`` says which expressions are decimals, and that all integers have 64 bits.
 - ``expressions`` is the table of the nodes that get other SQL, and ``json`` has those on the keys of JSON.
 - ``assignment`` checks values on their way into a column.
+- ``stored`` compares a stored decimal as the value that is read from it.
+- ``columns`` converts the values of a field that a migration alters.
 - ``schemas`` compares with what a schema has computed in floats, and keeps its indexes in use.
+- ``inexact`` finds what a schema would compute wrongly.
 """

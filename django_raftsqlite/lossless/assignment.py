@@ -10,6 +10,7 @@ from django.db.models.expressions import Col, DatabaseDefault
 
 from ..postgresql import assignment
 from ..postgresql.expressions import casts, decimals, types
+from ..postgresql.expressions.rewriting import repeating
 from ..postgresql.expressions.sql import Rewritten, fill, ordinary
 from ..postgresql.expressions.types import Type, type_of
 from ..postgresql.expressions.wide_decimals import as_written
@@ -100,8 +101,10 @@ def _converted(node: Any, compiler: Any, column: Any) -> Sql:
 
 def _as_scalar(node: Any, compiler: Any, target: Type) -> Sql:
     found = type_of(node)
+    if target.kind == "integer" and found.kind in {"text", "unknown"}:
+        return text_as_integer(node, compiler)
     if target.kind in _COUNTS and found.kind != "text":
-        return _as_count(node, compiler, found)
+        return as_count(node, compiler, found)
     if found.kind in {target.kind, "other", "json"}:
         return ordinary(node, compiler)
     if target.kind in {"float", "boolean"} and found.kind in {*types.NUMBERS, "boolean", "duration"}:
@@ -109,7 +112,14 @@ def _as_scalar(node: Any, compiler: Any, target: Type) -> Sql:
     return casts.convert(node, compiler, types.BIGINT if target.bits else target)
 
 
-def _as_count(node: Any, compiler: Any, found: Type) -> Sql:
+def text_as_integer(node: Any, compiler: Any, fraction: str = "{0}") -> Sql:
+    """Return a text such as "5.0" as an integer. It is rounded, unless the template ``fraction`` removes that."""
+    sql, number = ordinary(node, compiler), fraction.format("pg1_parse('numeric', {0})")
+    slow, fast = f"pg1_integer({number}, 64)", "CAST({0} AS INTEGER)"
+    return repeating(f"iif({fast} || '' <> {{0}}, {slow}, {fast})", [node], sql) or fill(slow, sql)
+
+
+def as_count(node: Any, compiler: Any, found: Type) -> Sql:
     """Return a node as an integer, which may count microseconds."""
     if found.kind == "integer" or (found.kind == "duration" and type(node) in {Col, models.Value}):
         return ordinary(node, compiler)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from decimal import ROUND_HALF_EVEN
 from functools import partial
 from typing import Any, Final
 
@@ -19,9 +18,8 @@ from ..postgresql.expressions import decimals, types
 from ..postgresql.expressions.dialects import dialect, in_dialect
 from ..postgresql.expressions.memo import memo, with_memo
 from ..postgresql.expressions.wide_decimals import as_written
-from ..postgresql.functions.decimals import from_sqlite, rounded
 from ..postgresql.shared_compilers import AggregatingExactly, KnowingForms, SelectingExactly, Updating
-from . import json
+from . import json, stored
 from .assignment import assigned
 from .expressions import translation, translations_of
 from .types import SQLITE
@@ -117,7 +115,7 @@ class Translating(KnowingForms, plain_compiler.WithinLimits):
 
 def _read_stored(places: int, value: Any, _expression: Any, _connection: Any) -> Any:
     """Convert a decimal that comes from a column, as Django converts the column itself."""
-    return None if value is None else rounded(computed(from_sqlite, value), places, ROUND_HALF_EVEN)
+    return None if value is None else computed(stored.read, value, places)
 
 
 class SQLCompiler(SelectingExactly, Translating, plain_compiler.SQLCompiler):

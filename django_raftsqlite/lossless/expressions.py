@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import math
 from decimal import Decimal
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Final
 
 from django.db import models
 from django.db.models import functions, lookups
-from django.db.models.expressions import CombinedExpression, DurationExpression, Ref, TemporalSubtraction
+from django.db.models.expressions import Col, CombinedExpression, DurationExpression, Ref, TemporalSubtraction
 from django.db.models.fields.json import KeyTransformExact, KeyTransformIn
 from django.db.models.sql import Query
 
@@ -40,8 +40,8 @@ from ..postgresql.expressions.types import BIGINT, FLOAT, MOMENTS, NUMBERS, type
 from ..postgresql.expressions.units import MAX_ROWS
 from ..postgresql.functions.decimals import checked, to_sqlite
 from ..postgresql.translations import Sql, Translation, is_customized, stock_bases, writes_own_sql
-from . import json, schemas
-from .assignment import check_constant
+from . import json, schemas, stored
+from .assignment import as_count, check_constant, text_as_integer
 from .types import computes_decimal
 
 _ARITHMETIC: Final = frozenset(("+", "-", "*", "/", "%%"))
@@ -148,6 +148,8 @@ def _cast(node: Any, compiler: Any) -> Sql | None:
         return None
     if found.kind in {*NUMBERS, "boolean", "duration"} and target.kind in {*NUMBERS, "boolean", "duration"}:
         return _cast_number(source, compiler, found, target)
+    if found.kind in {"text", "unknown"} and target.kind == "integer":
+        return argument(source, compiler, partial(text_as_integer, fraction="trunc(pg1_number({0}))"))
     return argument(source, compiler, lambda each, _: casts.convert(each, compiler, target))
 
 
@@ -193,13 +195,32 @@ def _time_arithmetic(node: Any, compiler: Any) -> Sql | None:
         return None
     if isinstance(node, TemporalSubtraction) and kinds[0] == kinds[1]:
         return None
-    if sorted(kinds) == ["datetime", "duration"] and node.connector in {"+", "-"}:
-        return None
     if isinstance(node, DurationExpression) and node.connector not in {"+", "-", "*", "/"}:
         return None  # Django refuses it
-    if kinds == ["duration", "duration"]:
+    if {*kinds} <= {"duration", *NUMBERS}:
+        return None if kinds[0] == kinds[1] else _duration_and_number(node, compiler)
+    whole = replaced(node, lhs=_in_whole_microseconds(node.lhs), rhs=_in_whole_microseconds(node.rhs))
+    is_whole = whole.lhs is node.lhs and whole.rhs is node.rhs
+    if is_whole and isinstance(node, DurationExpression) and "datetime" in kinds:
         return None
-    return times.time_arithmetic(node, compiler) or times.refuse_other_arithmetic(node, compiler)
+    return times.time_arithmetic(whole, compiler) or times.refuse_other_arithmetic(node, compiler)
+
+
+def _duration_and_number(node: Any, compiler: Any) -> Sql | None:
+    """Keep the fraction, since sites divide a duration by 3600e6 to get its hours."""
+    if node.connector == "/":
+        dividend = Rewritten(node.lhs, casts.as_float, models.FloatField())
+        divisor = Rewritten(node.rhs, casts.as_float, models.FloatField())
+        return ordinary(CombinedExpression(dividend, "/", divisor), compiler)
+    if node.connector == "*":
+        return fill("({0} * {1})", ordinary(node.lhs, compiler), ordinary(node.rhs, compiler))
+    return times.time_arithmetic(node, compiler) if isinstance(node, DurationExpression) else None
+
+
+def _in_whole_microseconds(node: Any) -> Any:
+    if type_of(node) != types.DURATION or type(node) in {Col, models.Value, TemporalSubtraction}:
+        return node
+    return Rewritten(node, lambda each, compiler: as_count(each, compiler, types.DURATION), models.DurationField())
 
 
 def _mixes_days_and_times(nodes: list[Any]) -> bool:
@@ -224,7 +245,9 @@ def _comparison(node: Any, compiler: Any) -> Sql | None:
         return None
     if _mixes_days_and_times([node.lhs, node.rhs]):
         return comparisons.converted_comparison(node, compiler)
-    if not node.rhs_is_direct_value() or type_of(node.lhs).kind != "numeric":
+    if not node.rhs_is_direct_value():
+        return stored.with_expression(node, compiler)
+    if type_of(node.lhs).kind != "numeric":
         return None
     sql, params = (
         wide_decimals.lookup_as_stored(node, compiler)

@@ -12,17 +12,19 @@ from django.db.models.functions.datetime import TruncBase
 from ..postgresql.expressions import decimals, types
 from ..postgresql.expressions.dialects import Dialect
 from ..postgresql.expressions.sql import Rewritten, is_condition
-from ..postgresql.expressions.types import BIGINT, FLOAT, NUMERIC, OTHER, Type, type_of
+from ..postgresql.expressions.types import BIGINT, DURATION, FLOAT, NUMERIC, OTHER, Type, type_of
 from ..postgresql.translations import writes_own_sql
 
 _KEEP_INTEGERS: Final = (functions.Ceil, functions.Floor, functions.Sign, models.Sum)
 _KEEP_TYPES: Final = (CombinedExpression, functions.Abs, functions.Mod, *_KEEP_INTEGERS)
 
-# A float has no bits left for a fraction next to 3 * 2**51, and 20 bits next to 3 * 2**31. So the first addition
-# removes the float's error, and the second rounds half to even, as Django does when it reads a column.
-_EVEN_COUNT: Final = f"({{0}} + {3 * 2**31}.0 + {3 * 2**51 - 3 * 2**31}.0 - {3 * 2**51}.0)"
-TIE_WIDTH: Final = 2.0**-21
-"""How near to half a unit a stored number must be, to count as exactly half."""
+# Django reads a column by rounding it to 15 digits, and then half to even. The first step matters only near a half.
+# The second is an addition whose result has no bits left for a fraction.
+_TO_EVEN: Final = f"+ {3 * 2**51}.0 - {3 * 2**51}.0"
+_EVEN_COUNT: Final = (
+    f"(iif({{0}} * {{1}} {_TO_EVEN} - {{0}} * {{1}} NOT BETWEEN -0.4 AND 0.4, "
+    f"pg1_number(pg1_number({{0}}) * {{1}}), {{0}} * {{1}}) {_TO_EVEN})"
+)
 
 
 def has_own_column(field: Any) -> bool:
@@ -45,7 +47,19 @@ def _retyped(node: Any, found: Type) -> Type:
         return _of_own_sql(node, found)
     if isinstance(node, TruncBase | functions.Extract):
         found = types.type_of_field(types.declared_field(node))
-    return _of_number(node, found) if found.kind in types.NUMBERS else found
+    if found == DURATION or found.kind in types.NUMBERS:
+        return _of_count(node, found)
+    return found
+
+
+def _of_count(node: Any, found: Type) -> Type:
+    """A duration is a number of microseconds, so a node may declare either one to be the other."""
+    declared = types.type_of_field(types.declared_field(node))
+    if found != DURATION:
+        return DURATION if declared == DURATION else _of_number(node, found)
+    if declared.kind == "integer":
+        return OTHER  # it may have a fraction
+    return FLOAT if declared.kind in types.NUMBERS else DURATION
 
 
 def _of_own_sql(node: Any, found: Type) -> Type:

@@ -53,11 +53,12 @@ class RefusingLosses(Participant):
         self._before = self._read()
         yield
         after = self._read()
-        self._refuse([*self._of_table(after), *self._of_columns(after), *self._of_named(after)])
+        comparisons = self._of_table, self._of_columns, self._of_altered, self._of_named
+        self._refuse([loss for compare in comparisons for loss in compare(after)])
 
     def before_drop(self) -> None:
         """Refuse if a column's new type has changed a text, as an integer's does with "01067"."""
-        if self.editor.collect_sql:
+        if self.editor.collect_sql or not self.editor.copies_rows:
             return
         table, copy = self.rebuild.table, COPY_PREFIX + self.rebuild.table
         new, untouched = columns_of(read_table(self.editor, copy).clauses), self._untouched()
@@ -111,8 +112,21 @@ class RefusingLosses(Participant):
         for name, old in self._before.columns.items():
             if name not in after.columns and name not in changing:
                 yield f"the column {name}"
-            elif name in untouched:
+            elif name in untouched or not (name in changing or self.editor.alters_key):
                 yield from (f"{each} of the column {name}" for each in _traits(old) - _traits(after.columns[name]))
+
+    def _of_altered(self, after: _Definition) -> Iterator[str]:
+        for fields in self.rebuild.altered:
+            name, new_name = map(_column, fields)
+            if name in self._before.columns and new_name in after.columns:
+                lost = _traits(self._before.columns[name]) - _traits(after.columns[new_name])
+                yield from (f"{each} of the column {name}" for each in lost if self._is_unasked(each, *fields))
+
+    def _is_unasked(self, trait: str, *fields: Any) -> bool:
+        """Return whether neither form of an altered field has a say in a trait of its column."""
+        if trait.startswith("the collation"):
+            return not any(each.db_parameters(self.editor.connection).get("collation") for each in fields)
+        return trait != "the expression" or not any(each.generated for each in fields)
 
     def _of_named(self, after: _Definition) -> Iterator[str]:
         changing = {*map(_column, self._changing())}

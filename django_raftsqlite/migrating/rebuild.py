@@ -22,6 +22,11 @@ COPY_PREFIX = "new__"
 _COPY_COUNTER = f"""INSERT INTO sqlite_sequence \
 SELECT '{COPY_PREFIX}' || ?1, seq FROM sqlite_sequence WHERE name = ?1 COLLATE NOCASE"""
 """Gives a table's counter to its copy, which would otherwise repeat the ids of deleted rows."""
+_ROWID = "_rowid_"
+_HAS_ROWID = "SELECT 1 FROM pragma_table_list(?1) WHERE NOT wr"
+_HAS_BARE_ROWID = f"""{_HAS_ROWID} AND (EXISTS (SELECT 1 FROM pragma_index_list(?1) WHERE origin = 'pk')
+OR NOT EXISTS (SELECT 1 FROM pragma_table_info(?1) WHERE pk))"""
+"""Finds a table whose rowid is none of its columns."""
 
 
 class Participant:
@@ -42,8 +47,34 @@ class Participant:
         """Return the SQL to copy in place of some of the old table's columns, by their names."""
         return {}
 
+    def extras(self) -> dict[str, str]:
+        """Return the SQL for columns of the new table that Django does not fill, by their names."""
+        return {}
+
     def before_drop(self) -> None:
         """Look at the old table and its filled copy."""
+
+
+class KeepingRowids(Participant):
+    """Keeps the rowids of a table whose key is no integer, since an index of FTS5, for one, refers to them."""
+
+    def extras(self) -> dict[str, str]:
+        table = self.rebuild.table
+        keeps = not self.editor.collect_sql and self.editor.look_up(_HAS_BARE_ROWID, COPY_PREFIX + table)
+        return {_ROWID: _ROWID} if keeps and self.editor.look_up(_HAS_ROWID, table) else {}
+
+
+class Converting(Participant):
+    """Converts values while a rebuild copies them, before the new column's affinity can change them."""
+
+    def values(self) -> dict[str, str]:
+        found: dict[str, str] = self.editor.conversions.take(self.rebuild.table)
+        return found
+
+    def extras(self) -> dict[str, str]:
+        field = self.rebuild.created
+        sql = field and self.editor.conversions.of_added(self.rebuild.model, field)
+        return {field.column: sql} if sql else {}
 
 
 class Rebuild:
@@ -125,11 +156,14 @@ class Rebuild:
             raise self._unexpected()
         _, columns, rest = split(sql)
         selected = rest.removeprefix(" SELECT ").removesuffix(f" FROM {source}")
-        more = "".join(f"{quoted(column)}, " for column in written_columns(self._added))
-        values = [f"{value} AS {quote(name)}" for each in self._participants for name, value in each.values().items()]
+        extras = {name: value for each in self._participants for name, value in each.extras().items()}
+        more = "".join(f"{quoted(column)}, " for column in (*extras, *written_columns(self._added)))
+        changed = {name: value for each in self._participants for name, value in each.values().items()}
+        values = [f"{value} AS {quote(name)}" for name, value in (changed | extras).items()]
         if values:  # of two columns with one name, the outer query reads the first
             source = f"(SELECT {', '.join(values)}, * FROM {source})"
-        return f"{head}({more}{columns}) SELECT {more}{selected} FROM {source}"
+        limit = "" if self.editor.copies_rows else " LIMIT 0"
+        return f"{head}({more}{columns}) SELECT {more}{selected} FROM {source}{limit}"
 
     def _begin(self, step: str) -> None:
         if self._steps[:1] != [step]:
@@ -148,7 +182,8 @@ def rebuild_script(editor: Any, table: Table) -> list[str]:
     name, copy = quoted(table.name), quoted(COPY_PREFIX + table.name)
     parts = [*dict.fromkeys([*views_of(editor, table.name), *table.parts])]
     create = f"CREATE TABLE {copy} ({joined(table.clauses)}){table.options}"
-    columns = ", ".join(map(quoted, written_columns(table.clauses)))
+    rowid = [_ROWID] if editor.look_up(_HAS_BARE_ROWID, table.name) else []
+    columns = ", ".join([*rowid, *map(quoted, written_columns(table.clauses))])
     return [
         *(f"DROP {part.kind.upper()} {quoted(part.name)}" for part in reversed(parts) if part.kind != "index"),
         create,

@@ -1,13 +1,15 @@
 """PostgreSQL's answers to ORM calls, for an alias with ``OPTIONS["compatibility"] = "postgresql"``.
 
 Everything happens where Django writes SQL. Such an alias has its own features, operations, schema editor and
-compilers, so other aliases are unaffected. A library's own compiler gets the translations too.
+compilers, of which the SQLite setup borrows a few parts; see ``lossless``. A library's own compiler gets the
+translations too.
 
 - ``functions`` holds the SQL functions that the translated SQL calls. Every node registers them.
 - ``translations`` is the table that maps a class of expression or lookup to the function that writes its SQL.
 - ``expressions`` fills that table for ``django.db.models``, and ``contrib`` for ``django.contrib.postgres``.
 - ``containers`` stores and reads JSON and arrays.
 - ``compiler``, ``features``, ``operations`` and ``schema`` are the alias's counterparts of Django's modules.
+- ``shared_compilers``, ``converters`` and ``library_compilers`` are the parts of those that both setups have.
 - ``assignment`` checks values on their way into a column, and ``distinct`` writes ``distinct(*fields)``.
 - ``index_terms``, ``grouping`` and ``semi_joins`` choose the forms of a query for which SQLite uses an index.
 - ``shortcuts`` names those forms and can switch them off. ``choosing`` keeps them only where ``probing`` shows that

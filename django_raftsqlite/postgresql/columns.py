@@ -14,7 +14,6 @@ from django.db.models.expressions import Col
 from django.db.models.sql import Query
 from django.utils.ipv6 import clean_ipv6_address
 
-from ..migrating.rebuild import Participant
 from .assignment import assigned, assigned_expression
 from .containers import element_type, is_array, is_container
 from .expressions.containers import as_container
@@ -23,7 +22,8 @@ from .expressions.types import NUMBERS, OTHER, column_field, type_of_field
 from .expressions.wide_decimals import as_written
 
 
-def _literal_sql(connection: Any, query: Any, expression: Any) -> str:
+def literal_sql(connection: Any, query: Any, expression: Any) -> str:
+    """Return the SQL of a resolved expression, without parameters."""
     sql, params = query.get_compiler(connection=connection).compile(expression)
     return str(sql % tuple(map(connection.schema_editor().quote_value, params)))
 
@@ -67,7 +67,7 @@ def with_assigned_default(editor: Any, field: Any) -> Any:
         field._db_default_expression = models.Value(assigned(field, value, editor.connection))
     elif default.value is not None:
         # The result stays a constant, which ADD COLUMN needs and plain SQLite understands.
-        sql = _literal_sql(editor.connection, Query(None), assigned(field, default, editor.connection))
+        sql = literal_sql(editor.connection, Query(None), assigned(field, default, editor.connection))
         field._db_default_expression = models.Value(editor.look_up(f"SELECT {sql}")[0][0])
     return field
 
@@ -75,7 +75,7 @@ def with_assigned_default(editor: Any, field: Any) -> Any:
 def generated_sql(editor: Any, field: Any) -> str:
     """Return the clause of a generated column."""
     expression = assigned_expression(field, field.expression.resolve_expression(field._query, allow_joins=False))
-    sql = _literal_sql(editor.connection, field._query, expression)
+    sql = literal_sql(editor.connection, field._query, expression)
     return f"GENERATED ALWAYS AS ({sql}) {'STORED' if field.db_persist else 'VIRTUAL'}"
 
 
@@ -89,7 +89,7 @@ class Conversions:
     @contextmanager
     def altering(self, old_field: Any, new_field: Any) -> Iterator[None]:
         """Convert the field that the block alters, and the keys that refer to it."""
-        if not _changes_values(old_field, _as_built_in(new_field, self._editor.connection)):
+        if not self._converts(old_field, new_field):
             yield
             return
         related = _related_non_m2m_objects(old_field, new_field) if new_field.unique else ()
@@ -111,6 +111,20 @@ class Conversions:
         own = [(old, new) for old, new in self._pending if self._table(old) == table]
         self._pending = [(old, new) for old, new in self._pending if self._table(old) != table]
         return {old.column: self._converted(old, old, new) for old, new in own}
+
+    def of_added(self, _model: Any, _field: Any) -> str | None:
+        """Return the SQL of a new column's values, or None if its stored default is right."""
+        return None
+
+    def _converts(self, old: Any, new: Any) -> bool:
+        return _changes_values(old, _as_built_in(new, self._editor.connection))
+
+    def _assigned(self, read: Any, new: Any) -> str:
+        """Return the SQL that converts a column for a field."""
+        connection = self._editor.connection
+        target = _as_built_in(new, connection)
+        value = as_container(read, new, cuts=False) if is_array(new) else assigned(target, read, connection)
+        return literal_sql(connection, Query(None), value)
 
     def _convert_remaining(self, old: Any, new: Any) -> None:
         """Convert a column whose table Django has not rebuilt."""
@@ -145,11 +159,8 @@ class Conversions:
 
     def _converted(self, stored: Any, old: Any, new: Any) -> str:
         """Return the SQL that reads a column as ``old``, and converts it. An empty column needs no cast to exist."""
-        connection, read = self._editor.connection, Col(None, stored, old)  # type: ignore[arg-type]
-        target = _as_built_in(new, connection)
         try:
-            value = as_container(read, new, cuts=False) if is_array(new) else assigned(target, read, connection)
-            return _literal_sql(connection, Query(None), value)
+            return self._assigned(Col(None, stored, old), new)  # type: ignore[arg-type]
         except NotSupportedError as error:
             column: str = self._editor.quote_name(stored.column)
             if not self._editor.collect_sql and self._editor.look_up(
@@ -157,11 +168,3 @@ class Conversions:
             ):
                 raise NotSupportedError(f"{new} cannot change its type. {error}") from None
             return column
-
-
-class Converting(Participant):
-    """Converts values while a rebuild copies them, before the new column's affinity can change them."""
-
-    def values(self) -> dict[str, str]:
-        conversions: Conversions = self.editor.conversions
-        return conversions.take(self.rebuild.table)

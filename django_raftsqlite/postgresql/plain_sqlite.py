@@ -2,7 +2,7 @@
 
 The schema is created in memory, with a placeholder for each function or collation that SQLite asks for. A copy
 without the placeholders then shows which tables fail. No rows are needed, as SQLite resolves names when it prepares
-a statement. No file is opened, as the two SQLite libraries of this process would drop each other's locks.
+a statement. No file of a node is opened, as the two SQLite libraries of this process would drop each other's locks.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from itertools import pairwise
+from pathlib import Path
 from typing import NamedTuple
 
 from django.db.backends.sqlite3._functions import register  # type: ignore[import-untyped]
@@ -99,8 +100,19 @@ def try_schema(schema: Sequence[tuple[str, str, str]]) -> Obstacles:
     return found
 
 
-def _connect() -> sqlite3.Connection:
-    connection = sqlite3.connect(":memory:", isolation_level=None)
+def reindex(path: Path, indexes: Sequence[str]) -> None:
+    """Let plain SQLite compute these indexes of a file that nothing has open. Leave those that it cannot compute."""
+    with closing(_connect(path)) as plain:
+        for index in indexes:
+            try:
+                plain.execute(f"REINDEX main.{quoted(index)}")
+            except sqlite3.Error as error:
+                if error.sqlite_errorcode & 0xFF in {sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR}:
+                    raise OSError(f"the index {index} was not rebuilt: {error}") from error
+
+
+def _connect(path: Path | str = ":memory:") -> sqlite3.Connection:
+    connection = sqlite3.connect(path, isolation_level=None)
     register(connection)
     return connection
 

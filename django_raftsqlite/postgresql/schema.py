@@ -11,7 +11,7 @@ from ..common.properties import cached_property
 from ..schema import DatabaseSchemaEditor as PlainSchemaEditor
 from .assignment import assigned
 from .collation.names import meaning_of
-from .columns import Conversions, Converting, generated_sql, with_assigned_default
+from .columns import Conversions, generated_sql, with_assigned_default
 from .constraints import DEFERRABLE_HINT, ColumnsWithEqualNulls, deferrable_faults, refuse_clock, with_equal_nulls
 from .containers import is_array
 from .expressions.wide_decimals import as_written
@@ -23,7 +23,6 @@ class DatabaseSchemaEditor(PlainSchemaEditor):
 
     drops_dependents = True
     skips_foreign_sql = True
-    _participants = (*PlainSchemaEditor._participants, Converting)
 
     # Without the place for `WITH (...)`, in which the index classes put their options.
     sql_create_index = "CREATE INDEX %(name)s ON %(table)s (%(columns)s)%(include)s%(condition)s"
@@ -44,10 +43,6 @@ class DatabaseSchemaEditor(PlainSchemaEditor):
     def add_field(self, model, field):
         refuse_clock(model, field)
         super().add_field(model, field)
-
-    def _alter_field(self, model, old_field, new_field, *args, **kwargs):
-        with self.conversions.altering(old_field, new_field):
-            super()._alter_field(model, old_field, new_field, *args, **kwargs)
 
     def column_type(self, field: Any) -> Any:
         return "text" if is_array(field) else super().column_type(field)

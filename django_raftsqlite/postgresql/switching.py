@@ -43,7 +43,7 @@ def switch(connection: Any, inform: Callable[[str], None]) -> list[str]:
     if former != connection.compatibility and stored_setup(connection) == former:
         if faults := _foreseen_faults(connection, stored, fields, former):
             return faults
-        look_up(connection, BEGIN_SWITCH)
+        _begin(connection, stored)
     with _naming_new_results(connection, fields, former, inform):
         faults, _ = _rewrite_values(connection, fields, former, inform)
         tables = [Table(connection, model) for model in stored]
@@ -65,6 +65,13 @@ def switch(connection: Any, inform: Callable[[str], None]) -> list[str]:
         look_up(connection, MARK if connection.compatibility == "postgresql" else UNMARK)
         look_up(connection, END_SWITCH)
     return faults
+
+
+def _begin(connection: Any, stored: list[Any]) -> None:
+    """Mark the database, unless a rebuild would fail. After the mark, no migration could remove the cause."""
+    for model in stored:
+        Table(connection, model).try_rebuild()
+    look_up(connection, BEGIN_SWITCH)
 
 
 def _foreseen_faults(connection: Any, stored: list[Any], fields: list[Any], former: str) -> list[str]:
@@ -167,6 +174,10 @@ def _normalized(sql: object) -> str:
     return "".join(f" {token.text}" for token in tokens(str(sql))) + " "
 
 
+class _TrialEnded(Exception):
+    """Rolls back the trial of a rebuild."""
+
+
 class Table:
     """A model's table, compared with what the schema editor would create.
 
@@ -246,6 +257,14 @@ class Table:
             editor.execute(f"DROP INDEX IF EXISTS {quoted(name)}", None)
             if statement is not None:
                 editor.execute(statement, None)
+
+    def try_rebuild(self) -> None:
+        """Raise the error that would stop the table's rebuild whatever its rows are, and change nothing."""
+        if self._columns or self._checks:
+            with suppress(_TrialEnded), self.connection.schema_editor() as editor:
+                editor.copies_rows = False
+                self._rebuild(editor)
+                raise _TrialEnded
 
     def _rebuild(self, editor: Any) -> None:
         meta = self.model._meta

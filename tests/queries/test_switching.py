@@ -283,6 +283,18 @@ def test_a_column_that_the_model_lacks_is_not_lost_in_a_rebuild(site: Club) -> N
         site.step()
 
 
+@once
+def test_a_rebuild_that_cannot_work_leaves_the_former_setting_in_service(site: Club) -> None:
+    site.manage("migrate", "--run-syncdb")
+    site.members.create(name="Ann", data={"b": 1.0, "a": 2})
+    site.execute("CREATE VIEW report AS SELECT * FROM club_member")
+    site.restart(on=True)
+    with pytest.raises(CommandError, match="report"):
+        site.step()
+    site.restart(on=False)
+    assert site.members.get(data={"b": 1.0, "a": 2}).name == "Ann"
+
+
 def document(rng: random.Random, depth: int = 0) -> Any:
     scalars = [1, 1.0, 1e23, -1.5e300, 1e-7, 0.1 + 0.2, 10**30, True, "é😀", 'a", "b": 1e+23', "\\", "\x7f\n", [None]]
     shape = rng.randrange(3) if depth < 2 else 0

@@ -13,9 +13,11 @@ from django.db import connections
 
 from ...backups.exporting import check_target, export, latest_migrations
 from ...backups.point_in_time import NEWEST, Target
+from ...backups.restoring import restore_errors
 from ...postgresql.marker import SETUP
-from ...postgresql.plain_sqlite import SCHEMA, Obstacles, try_schema
+from ...postgresql.plain_sqlite import SCHEMA, Obstacles, reindex, try_schema
 from ...sqlite.determinism.connections import open_for_inspection
+from ...sqlite.replay.indexes import computed_indexes
 from ..arguments import ARCHIVED, Verbs, add_database
 from ..backup.backups import add_replacing, add_storage, backup_errors, moment, named_path, progress_for
 from ..backup.restoring import check_origins, restore
@@ -141,7 +143,11 @@ def _export(states: States, target: Target | None, path: Path) -> Obstacles:
         cluster.inform(f"Its latest migrations: {', '.join(migrations)}")
     with closing(open_for_inspection(path)) as reader:
         schema: Any = reader.execute(SCHEMA).fetchall()
+        computed = [index for _, index in computed_indexes(reader)]
     obstacles = try_schema(schema)
+    if computed and not obstacles.unreadable:  # the file is for Django's own backend
+        with restore_errors():
+            reindex(path, computed)
     for line in obstacles.lines():
         cluster.inform(line)
     return obstacles

@@ -26,13 +26,15 @@ from . import types
 from .dialects import dialect
 from .float4 import is_real
 from .memo import memoized
-from .rewriting import may_repeat
+from .rewriting import may_repeat, repeating
 from .sql import NO_COLLATION, Writer, argument, by_branch, call, fill, ordinary, over, refusal
 from .types import number_of, rule_for, type_of
 
 _SAFE_DIGITS: Final = 14
 _MAX_TERMS: Final = 8
 """A float's error stays below half a unit of the last place for this many digits, in up to this many operands."""
+_EXACT_POWERS: Final = 22
+"""The greatest power of ten that a float holds exactly."""
 
 OPERATORS: Final = {"+": "add", "-": "subtract", "*": "multiply", "/": "divide", "%%": "remainder", "^": "power"}
 FUNCTIONS: Final[dict[type, str]] = {
@@ -74,10 +76,11 @@ def exact(node: Any, compiler: Any) -> Sql:
 def as_read(node: Any, sql: Sql, places: int | None) -> Sql:
     """Return a stored number without the places that its field lacks, if the setup's rows may have such places."""
     count = dialect.get().even_count
-    if count is None or places is None or places >= STORED_DIGITS or not may_repeat(node):
+    if count is None or places is None or places > _EXACT_POWERS:
         return sql
-    limit, rounded = f"1e{_SAFE_DIGITS - places}", count.format(f"{{0}} * 1e{places}")
-    return fill(f"iif({{0}} BETWEEN -{limit} AND {limit}, {rounded} / 1e{places}, {{0}})", sql)
+    limit, rounded = f"1e{STORED_DIGITS - places}", count.format("{0}", f"1e{places}")
+    template = f"iif({{0}} BETWEEN -{limit} AND {limit}, {rounded} / 1e{places}, {{0}})"
+    return fill(template, sql) if may_repeat(node) else repeating(template, [node], sql) or sql
 
 
 def literal(number: int | None) -> Sql:

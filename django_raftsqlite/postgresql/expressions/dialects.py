@@ -14,8 +14,8 @@ class Dialect(NamedTuple):
 
     - ``name`` begins the message of a refusal.
     - ``retyped`` gives a node's type, from the node and the type that PostgreSQL gives it.
-    - ``even_count`` is None if each stored decimal has its field's places. Otherwise it is the template that rounds
-      a stored number, counted in units of its last place, in the way in which that number is read.
+    - ``even_count`` is None if each stored decimal has its field's places. Otherwise it is the template that gives
+      the count of units as which a stored number is read, from that number and the units in 1.
     """
 
     name: str

@@ -137,7 +137,7 @@ def _given(node: Any, compiler: Any) -> Units | None:
 
 def _scaled(number: Sql, places: int, bound: float) -> Units:
     rough = fill(f"({{0}} * 1e{places})", number)
-    count = fill(dialect.get().even_count or "round({0})", rough)
+    count = fill(dialect.get().even_count or "round(({0} * {1}))", number, (f"1e{places}", []))
     return Units(count, places, bound, rough=rough).limited()
 
 

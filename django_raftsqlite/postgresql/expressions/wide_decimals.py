@@ -50,6 +50,13 @@ def as_written(field: Any, value: Any) -> Any:
     return value if shortened(field, expanded) == expanded else Decimal(float.__repr__(value))
 
 
+def given_floats(lookup: Any) -> set[float]:
+    """Return the floats among a lookup's arguments, which Django has since expanded to decimals."""
+    given = lookup._constructor_args[0][-1:]
+    given = given[0] if given and isinstance(given[0], list | tuple | set) else given
+    return {each for each in given if isinstance(each, float)}
+
+
 @translates(*COMPARISONS)
 def lookup_as_stored(node: Any, compiler: Any) -> Sql | None:
     """Compare with a value as it would be stored, so that it finds its row wherever it does on PostgreSQL."""
@@ -65,9 +72,6 @@ def lookup_as_stored(node: Any, compiler: Any) -> Sql | None:
         was_float = float(short) in floats
         return short if was_float or rounds(compiler.connection) else value
 
-    # Django has already expanded the floats, so they are taken from the lookup's arguments.
-    given = node._constructor_args[0][-1:]
-    given = given[0] if given and isinstance(given[0], list | tuple | set) else given
-    floats, copy = {each for each in given if isinstance(each, float)}, node.copy()
+    floats, copy = given_floats(node), node.copy()
     copy.rhs = list(map(stored, node.rhs)) if isinstance(node, lookups.In | lookups.Range) else stored(node.rhs)
     return None if copy.rhs == node.rhs else by_django(copy, compiler)

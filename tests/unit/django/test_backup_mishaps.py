@@ -362,6 +362,16 @@ def test_a_row_that_violates_a_check_stops_no_backup_and_no_restore(new_shop: Ne
     assert shop.rows() == "a"
 
 
+def test_an_exported_file_has_the_indexes_that_plain_sqlite_computes(new_shop: NewShop, tmp_path: Path) -> None:
+    shop = new_shop(archive=False)
+    for sql in ("CREATE TABLE t (x)", "CREATE INDEX i ON t (round(x, 2))", "INSERT INTO t VALUES (0.475), (1.005)"):
+        write(open_node(shop.config), sql)
+    shop.raft("backup", tmp_path / "last.backup")
+    shop.raft("restore", tmp_path / "last.backup", "--into", tmp_path / "plain.sqlite3")
+    with closing(sqlite3.connect(tmp_path / "plain.sqlite3")) as plain:
+        assert plain.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+
+
 @pytest.mark.parametrize("arguments", [("load", ""), ("restore", "--into", "")])
 def test_an_empty_variable_does_not_name_the_current_directory(new_shop: NewShop, arguments: tuple[str, ...]) -> None:
     with pytest.raises(CommandError, match="is empty"):

@@ -2,24 +2,32 @@
 
 from __future__ import annotations
 
+import math
+import operator
+import random
 import sqlite3
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, nullcontext
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal as D
+from itertools import product
 from typing import Any
+from uuid import uuid4
 
 import pytest
-from django.db import DataError, IntegrityError, connection, models
+from django.db import DataError, IntegrityError, NotSupportedError, connection, migrations, models
+from django.db.migrations.state import ProjectState
 from django.db.models import Avg, Case, Count, F, Func, Max, Q, Subquery, Sum, Value, When, Window
 from django.db.models.fields.json import KT
 from django.db.models.functions import Cast, Coalesce, Concat, Greatest, Ln, Mod, Now, Round, Sqrt
+from django.db.models.lookups import GreaterThan
 from django.db.models.sql import Query
 from django.db.models.sql.compiler import SQLCompiler
 from django.db.utils import ConnectionHandler, ProgrammingError
 from django.test.utils import isolate_apps
 
 from django_raftsqlite.checks import plain_schemas
+from django_raftsqlite.lossless import stored
 
 pytestmark = pytest.mark.setups("sqlite")
 
@@ -59,6 +67,7 @@ with isolate_apps("django_raftsqlite"):
                 models.Index(F("price") + F("fee"), name="lossless_gross"),
                 models.Index(F("n") + F("stock"), name="lossless_count"),
                 models.Index(fields=["total"], name="lossless_total"),
+                models.Index(fields=["day"], condition=Q(wide__gt=0), name="lossless_owed"),
             )
             constraints = (models.CheckConstraint(condition=Q(price__gt=F("fee") * -1000), name="lossless_check"),)
 
@@ -101,9 +110,9 @@ def writes(rows: Any, name: str, value: Any) -> list[Any]:
 
 
 def test_every_write_stores_a_decimal_that_is_read_and_found(rows: Any) -> None:
-    for name, given, stored in (("price", "2.665", "2.67"), ("wide", "12345678901234567", "12345678901234567.00")):
+    for name, given, kept in (("price", "2.665", "2.67"), ("wide", "12345678901234567", "12345678901234567.00")):
         ids = [write() for write in writes(rows, name, D(given))]
-        assert [str(each) for each in column(rows.filter(**{name: D(stored)}), name)] == [stored] * len(ids)
+        assert [str(each) for each in column(rows.filter(**{name: D(kept)}), name)] == [kept] * len(ids)
     assert rows.exclude(fee=D("0.11")).count() == 0
 
 
@@ -220,15 +229,113 @@ def test_aggregates_are_exact(rows: Any) -> None:
 
 
 def test_an_old_row_counts_as_it_is_read_and_an_update_gives_it_that_value(rows: Any) -> None:
-    rows.bulk_create(Entry() for _ in range(4))
-    for entry, old in zip(rows.all(), (0.1 + 0.2, 2.665, 1.015, -1e-17), strict=True):
-        raw(f"UPDATE TABLE SET price = {old!r} WHERE id = {entry.id}")
+    olds = (0.1 + 0.2, 2.665, 1.015, -1e-17, 86184310.10 * 1.15, 14.21 + 2e-15, 2.66500000001, -0.125)
+    for old in olds:
+        raw(f"UPDATE TABLE SET price = {old!r}, wide = {old!r} WHERE id = {rows.create().id}")
     read = column(rows, "price")
-    assert sorted(read) == [0, D("0.30"), D("1.02"), D("2.66")]
-    assert column(rows, F("price") * 1) == column(rows, F("price") / 1) == read
+    assert read == [*map(D, ("0.30", "2.66", "1.02", "0", "99111956.62", "14.21", "2.67", "-0.12"))]
+    own = Subquery(Entry.objects.filter(id=models.OuterRef("id")).values("price"))
+    assert column(rows, F("price") * 1) == column(rows, F("price") / 1) == column(rows, own * 1) == read
     assert rows.aggregate(sum=Sum("price"), most=Max("price")) == {"sum": sum(read), "most": max(read)}
+    for name in ("price", "wide", "total", "either"):
+        found = rows.alias(either=Coalesce("price", "wide"))
+        for lookup, value in product(("exact", "gt", "gte", "lt", "lte"), (*read, D("2.665"))):
+            holds = getattr(operator, {"exact": "eq", "gte": "ge", "lte": "le"}.get(lookup, lookup))
+            right = [each for each in read if holds(each, value)]
+            assert column(found.filter(**{f"{name}__{lookup}": value}), "price") == right, (name, lookup, value)
+        for values in (read[:2], read[:7]):
+            assert column(found.filter(**{f"{name}__in": [*values, None]}), "price") == values
+    assert rows.filter(wide=0.3).count() == rows.filter(price=Value(D("0.3"))).count() == 1
+    assert rows.filter(price=F("wide") + 0).count() == rows.filter(price__gte=F("total")).count() == len(read)
     rows.update(price=F("price"))
-    assert column(rows.filter(price__in=read), "price") == read
+    assert raw("SELECT price FROM TABLE ORDER BY id") == [(float(each),) for each in read]
+
+
+def test_the_range_of_a_constant_ends_where_another_value_is_read() -> None:
+    chance = random.Random(1)
+    for _ in range(2000):
+        places, digits = chance.randrange(20), chance.randrange(1, 16)
+        value = D(chance.randrange(-(10**digits), 10**digits)).scaleb(-places)
+        least = stored._border(value, places)
+        assert stored.read(math.nextafter(least, -math.inf), places) < value == stored.read(least, places)
+
+
+def test_a_duration_and_a_number_convert_to_each_other(rows: Any) -> None:
+    rows.create(length=timedelta(minutes=90), price=45, n=90, start=MOMENT, name="5.0", data={"a": 1.5})
+    hours, as_type = F("length") / 3600e6, models.ExpressionWrapper
+    later = MOMENT + timedelta(minutes=90)
+    for expression, right in (
+        (as_type(hours, models.FloatField()), 1.5),
+        (as_type(hours + 1, models.FloatField()), 2.5),
+        (as_type(F("length") * F("price") / (3600 * 10**6), money()), D("67.5")),
+        (as_type(F("n") * 3600e6 / F("length"), models.FloatField()), 60),
+        (Round(hours, 1, output_field=models.FloatField()), 1.5),
+        (Cast(hours, money()), D("1.5")),
+        (Window(Sum(hours, output_field=models.FloatField())), 1.5),
+        (as_type(F("length") / 7, models.DurationField()), timedelta(minutes=90) / 7),
+        (F("start") + as_type(F("n") * 60_000_000, models.DurationField()), later),
+        (F("start") + as_type(F("n") * 60e6, models.DurationField()), later),
+        (as_type(F("start") + F("n") * timedelta(minutes=1), models.DateTimeField()), later),
+        (as_type(F("start") - F("length") / 7, models.DateTimeField()), MOMENT - timedelta(minutes=90) / 7),
+        (Cast("name", models.IntegerField()), 5),
+        (Cast("data__a", models.IntegerField()), 1),
+    ):
+        assert column(rows, expression) == [right], expression
+    rows.update(price=hours * F("price"), ratio=hours, n=F("name"))
+    assert raw("SELECT price, ratio, n FROM TABLE") == [(67.5, 1.5, 5)]
+    with pytest.raises(DataError):
+        column(rows, as_type(F("length") / 0, models.FloatField()))
+
+
+@pytest.fixture
+def migrate(database: None) -> Iterator[Any]:
+    """Yield a function that applies operations, and returns the manager of the model `Item`."""
+    states = [ProjectState()]
+
+    def apply(*operations: Any) -> Any:
+        migration = migrations.Migration("step", "lossless")
+        migration.operations = list(operations)
+        with connection.schema_editor() as editor:
+            states.append(migration.apply(states[-1].clone(), editor))
+        return states[-1].apps.get_model("lossless", "Item").objects
+
+    apply(migrations.CreateModel("Item", [("id", models.UUIDField(primary_key=True, default=uuid4))]))
+    yield apply
+    raw("drop table lossless_item")
+
+
+def test_a_migration_converts_values_or_stops(migrate: Any) -> None:
+    migrate().create()
+    for before, given, after, right in (
+        (models.DateTimeField(), MOMENT, models.DateField(), MOMENT.date()),
+        (models.DateField(), MOMENT.date(), models.DateTimeField(), datetime(2024, 5, 1, tzinfo=UTC)),
+        (models.DecimalField(max_digits=9, decimal_places=4), D("2.665"), money(), D("2.67")),
+        (models.TextField(), "5.0", models.SmallIntegerField(), 5),
+        (models.TextField(), "longer", models.CharField(max_length=2), "longer"),
+        (money(), D("2.665"), money(12), D("2.67")),
+        (models.TextField(), "12345678901234567.89", money(20), DataError),
+        (models.TextField(), "89490200001234567891", models.BigIntegerField(), DataError),
+    ):
+        before.default = given
+        migrate(migrations.AddField("Item", "value", before))
+        with pytest.raises(DataError) if right is DataError else nullcontext():
+            migrate(migrations.AlterField("Item", "value", after))
+        kept = given if right is DataError else right
+        assert migrate().get(value=kept).value == kept
+        migrate(migrations.RemoveField("Item", "value"))
+    items = migrate(migrations.AddField("Item", "added", models.DateTimeField(db_default=Now())))
+    assert items.filter(added=items.get().added).exists()
+
+
+def test_a_rebuild_keeps_rowids_and_an_altered_columns_collation(migrate: Any) -> None:
+    raw("INSERT INTO lossless_item (rowid, id) VALUES (7, hex(randomblob(16)))")
+    migrate(migrations.AddField("Item", "code", models.TextField(null=True, unique=True)))
+    migrate(migrations.AlterField("Item", "code", models.IntegerField(null=True)))
+    assert raw("SELECT rowid FROM lossless_item") == [(7,)]
+    declared = [migrations.AddField("Item", "mail", models.TextField(null=True))]
+    migrate(migrations.RunSQL("ALTER TABLE lossless_item ADD mail text COLLATE NOCASE", state_operations=declared))
+    with pytest.raises(NotSupportedError, match="the collation NOCASE of the column mail"):
+        migrate(migrations.AlterField("Item", "mail", models.TextField(null=True, unique=True)))
 
 
 def test_the_schema_is_that_of_djangos_backend(rows: Any) -> None:
@@ -255,8 +362,30 @@ def test_an_index_serves_a_query_and_the_answer_is_exact(rows: Any) -> None:
             found = computed.filter(**{f"{name}__{lookup}": value})
             assert (len(found), f"lossless_{name}" in found.explain()) == (count, True), (name, lookup)
     assert computed.filter(total=F("gross")).exists()
+    assert "lossless_total (total=?)" in computed.filter(total__in=range(500)).explain()
+    assert "lossless_owed" in computed.filter(day=MOMENT.date(), wide__gt=0).explain()
+    same = Entry.objects.filter(total=models.OuterRef("price"))
+    assert "lossless_total (total>? AND total<?)" in computed.filter(models.Exists(same)).explain()
     assert "lossless_count" in computed.filter(count=4).explain()
     assert "lossless_gross" in computed.order_by("gross").explain()
+
+
+def test_a_check_refuses_exactly_the_decimals_that_floats_get_wrong() -> None:
+    price, fee = F("price"), F("fee")
+    right = (
+        *(Q(price__gte=fee * 2), Q(price__gt=Round(fee * 3, 2)), GreaterThan(price - fee, 0), Q(price__gt=fee)),
+        *((price * fee, money()), (price, money(20)), (Round(price), money()), (price / 3.0, models.FloatField())),
+        (Round(Round(price * fee * 100, 2)) / D("100.0"), money()),
+    )
+    wrong = (
+        *(Q(price__gte=fee * 3), ~Q(price=fee + fee + fee), GreaterThan(price + fee, 1), Q(price__in=[fee * 3])),
+        *((price * fee, money(20)), (Round(price * fee, 2), money()), (Round(price, 1), money())),
+        *((Cast(price * 100, models.IntegerField()), models.IntegerField()), (price * 100, models.IntegerField())),
+        *((Mod(price, D("0.05")), money()), (Case(When(price__gt=fee * 3, then=price)), money())),
+    )
+    for each in (*right, *wrong):
+        expression, field = each if isinstance(each, tuple) else (each, None)
+        assert bool(plain_schemas._fault_of(Entry, expression, field)) == any(each is one for one in wrong), each
 
 
 def test_a_librarys_compiler_is_exact_too(rows: Any) -> None:
