@@ -30,7 +30,8 @@ OPENING_BALANCE = 1000
 
 def check_history(chaos: Chaos, keys: list[str], state: dict[str, object]) -> None:
     """Check that all operations fit one order, which ends with what each process reads now, in equal files."""
-    history = chaos.history()
+    # The stores have other databases, so their calls say nothing about how far a node's lists have come.
+    history = [each for each in chaos.history() if not _is_of_a_store(each)]
     final = [looked(f"final of {worker.pid}", worker, keys) for worker in chaos.processes()]
 
     print_figures(chaos, history, state)
@@ -59,7 +60,11 @@ def find_in_stores(chaos: Chaos) -> list[Anomaly]:
 
 
 def _of_stores(chaos: Chaos) -> list[Operation]:
-    return [each for each in chaos.history() if any(isinstance(step, Put | Get) for step in each.steps)]
+    return [each for each in chaos.history() if _is_of_a_store(each)]
+
+
+def _is_of_a_store(operation: Operation) -> bool:
+    return any(isinstance(step, Put | Get) for step in operation.steps)
 
 
 def _got(worker: Worker, keys: list[str]) -> list[Operation]:
