@@ -39,12 +39,8 @@ def change_machine(
         yield nodes[first].change_members(verb, address, learner=learner, timeout=timeout)
         return
     statuses = _wait_for_leaders(nodes, timeout)
-    order = [first]
-    for alias in followers:
-        if has_begun(statuses[alias]):
-            order.append(alias)
-        else:
-            yield f"{alias}: skipped, because that cluster has not started on this machine"
+    order = [first, *(alias for alias in followers if has_begun(statuses[alias]))]
+    yield from _skip([alias for alias in followers if alias not in order], statuses[first], verb, address)
 
     def address_in(alias: str) -> str:
         return address if alias == first or not address else follower_address(alias, address)
@@ -66,6 +62,22 @@ def change_machine(
         yield f"{alias}: {done}"
         # The followers go to the machine that the first cluster has chosen.
         address = address or nodes[first].status()["leader"] or ""
+
+
+def _skip(followers: list[str], first: NodeStatus, verb: str, address: str) -> Iterator[str]:
+    """Say that these followers are left out. Raises OperationalError if their data could leave with a machine.
+
+    A machine that is down can always be removed, since a new follower may be waiting for it.
+    """
+    for alias in followers:
+        if verb == "remove" and any(
+            member["address"] == address != first["node"] and member["reachable"] for member in first["members"]
+        ):
+            raise OperationalError(
+                f"nothing was changed, because {alias} has not started on this machine, and only {address} may have "
+                "its data. Restart the processes there, wait with manage.py raft status --wait 300, and try again"
+            )
+        yield f"{alias}: skipped, because that cluster has not started on this machine"
 
 
 def _wait_for_leaders(nodes: Mapping[str, Backend], timeout: float) -> dict[str, NodeStatus]:

@@ -28,7 +28,6 @@ from ..exceptions import OperationalError
 from ..node.process import ProcessNode
 from ..node.registry import open_node
 from ..node.start.greenlets import who_replaced_threads
-from ..node.start.members_file import is_alone
 from ..status import aliases
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -97,7 +96,7 @@ class Opening:
 
 
 def awaited_nodes() -> list[ProcessNode]:
-    """The nodes that other machines wait for. Wrong settings are left to the checks and the first query to report."""
+    """The nodes that other machines wait for, or may join. The checks and the first query report wrong settings."""
     found = []
     testing = hasattr(mail, "outbox")  # Django's test environment sets it
     if not testing and not _only_forks() and who_replaced_threads() is None:
@@ -106,7 +105,7 @@ def awaited_nodes() -> list[ProcessNode]:
                 config = configure(alias, connections.settings[alias]).node
             except ImproperlyConfigured:
                 continue
-            if config.host and not config.reluctant and not is_alone(config):
+            if config.host and not config.reluctant and not config.closed:
                 found.append(open_node(config))
     return found
 

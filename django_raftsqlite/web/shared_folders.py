@@ -75,7 +75,7 @@ class UploadFolder(NamedTuple):
         return (
             f"{user} keeps its files in {self.path}, which a majority of the cluster's machines does not share "
             f"(no sign of {', '.join(absent) or 'any member'} is there). They would lack each upload, or serve "
-            "another file of the same name."
+            "another file of the same name. If you have replaced a shared folder by a copy, restart those members."
         )
 
 

@@ -38,8 +38,11 @@ def opened(monkeypatch: pytest.MonkeyPatch, name: Path, options: dict[str, Any])
     return [node.config.name for node in serving.awaited_nodes()]
 
 
-def test_a_server_opens_the_nodes_that_other_machines_wait_for(monkeypatch: pytest.MonkeyPatch, name: Path) -> None:
-    assert opened(monkeypatch, name, GROUP) == [name]
+@pytest.mark.parametrize("options", [GROUP, {**GROUP, "peers": [GROUP["node"]]}], ids=["wait for", "may join"])
+def test_a_server_opens_the_nodes_that_other_machines_need(
+    monkeypatch: pytest.MonkeyPatch, name: Path, options: dict[str, Any]
+) -> None:
+    assert opened(monkeypatch, name, options) == [name]
 
 
 @pytest.mark.parametrize("options", [{}, {**GROUP, "host": False}, {**GROUP, "node": "127.0.0.1:1"}, {"typo": 1}])
