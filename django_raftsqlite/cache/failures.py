@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from types import TracebackType
 
+from django.core.exceptions import ImproperlyConfigured
 from django.db import DataError, Error, OperationalError
 
 from ..gateway.batches import DropLog
@@ -32,12 +33,12 @@ class Failures:
         try:
             with django_errors:
                 raise error
-        except Error as translated:
+        except (Error, ImproperlyConfigured) as translated:
             if self.hides(translated):
                 return True
             raise
 
-    def hides(self, error: Error) -> bool:  # noqa: ARG002
+    def hides(self, error: Exception) -> bool:  # noqa: ARG002
         """Handle an error, and return whether the caller goes on without it."""
         return False
 
@@ -45,7 +46,7 @@ class Failures:
 class _OfSessions(Failures):
     __slots__ = ()
 
-    def hides(self, error: Error) -> bool:
+    def hides(self, error: Exception) -> bool:
         report(error)
         return False
 
@@ -53,7 +54,7 @@ class _OfSessions(Failures):
 class _Ignored(Failures):
     __slots__ = ()
 
-    def hides(self, error: Error) -> bool:
+    def hides(self, error: Exception) -> bool:
         if not isinstance(error, OperationalError | DataError):
             return False
         _ignored.tell(error)

@@ -18,6 +18,7 @@ from typing import Any
 import freezegun
 import pytest
 import time_machine
+from django.contrib.sessions.backends.cache import SessionStore
 from django.core.cache import CacheKeyWarning
 from django.core.cache.backends.locmem import LocMemCache
 from django.core.exceptions import ImproperlyConfigured
@@ -191,6 +192,14 @@ def test_a_site_that_ignores_exceptions_goes_on_except_for_sessions_and_locks(
         with pytest.raises(errors.Unavailable):
             cache.get_or_set("b", lambda: (_ for _ in ()).throw(errors.Unavailable("the site's own query")))
     assert rows(node, cache, "value") == [1]
+
+
+def test_a_session_in_a_refused_cache_raises_instead_of_being_empty() -> None:
+    refused = {"BACKEND": "django_raftsqlite.cache.GroupCache", "LOCATION": "missing"}
+    with override_settings(CACHES={"default": refused}), pytest.raises(ImproperlyConfigured, match="missing"):
+        session = SessionStore("a" * 32)
+        session.load()
+    assert session.session_key == "a" * 32
 
 
 def test_a_weaker_level_reads_the_file_but_sessions_follow_only_a_block_that_names_the_cache(
