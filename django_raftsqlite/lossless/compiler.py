@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from functools import partial
 from typing import Any, Final
 
-from django.db import models
+from django.db import OperationalError, models
 from django.db.models import functions
+from django.db.models.constants import OnConflict
 from django.db.models.expressions import Col, Ref
 from django.db.models.sql import InsertQuery
 from django.db.models.sql import compiler as django_compiler
@@ -24,6 +26,7 @@ from .assignment import assigned
 from .expressions import translation, translations_of
 from .types import SQLITE
 
+_NO_UPSERT: Final = re.compile("UPSERT not implemented for virtual table|cannot UPSERT a view")
 _ORDINARY_CONSTANTS: Final = frozenset((int, bool, type(None)))
 _SIMPLE_AGGREGATES: Final = frozenset((models.Sum, models.Avg))
 _NEVER_DECIMAL: Final = frozenset((models.Count, models.Exists, functions.Lower, functions.Upper, functions.Length))
@@ -158,12 +161,29 @@ class SQLAggregateCompiler(AggregatingExactly, Translating, django_compiler.SQLA
 class SQLInsertCompiler(Translating, django_compiler.SQLInsertCompiler):
     """The compiler of INSERT."""
 
+    _lacks_upsert = False
+    """Whether the table is virtual or a view. SQLite ignores the conflicts of those only by `OR IGNORE`."""
+
+    def execute_sql(self, returning_fields: Any = None) -> Any:  # type: ignore[override]
+        try:
+            return super().execute_sql(returning_fields)
+        except OperationalError as error:
+            if self.query.on_conflict != OnConflict.IGNORE or not _NO_UPSERT.search(str(error)):
+                raise
+        self._lacks_upsert = True
+        return super().execute_sql(returning_fields)
+
     def prepare_value(self, field: Any, value: Any) -> Any:
         given = as_written(field, value) if isinstance(value, float) else value
         return assigned(field, super().prepare_value(field, given), self.connection)
 
     def as_sql(self) -> Any:  # type: ignore[override]
-        return self._checked(super().as_sql)
+        statements = self._checked(super().as_sql)
+        return [(_or_ignore(sql), params) for sql, params in statements] if self._lacks_upsert else statements
+
+
+def _or_ignore(sql: str) -> str:
+    return sql.replace("INSERT", "INSERT OR IGNORE", 1).removesuffix(" ON CONFLICT DO NOTHING")
 
 
 class SQLUpdateCompiler(Updating, Translating, django_compiler.SQLUpdateCompiler):

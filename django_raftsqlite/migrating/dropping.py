@@ -71,7 +71,7 @@ def drop_parts(editor: Any, parts: Sequence[Part], column: str) -> None:
     for part in parts:
         if part.kind == "trigger" and not part.is_ours:
             raise NotSupportedError(
-                f"The column {column} of {part.table} is not removed, because the trigger {part.name} needs it. "
+                f"The column {column} is not removed, because the trigger {part.name} needs it. "
                 "Earlier in the migration, drop the trigger with RunSQL, and create it again without the column."
             )
     for part in parts:

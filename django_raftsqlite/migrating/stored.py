@@ -83,7 +83,7 @@ def after_renaming(editor: Any, table: Table, renamed: Mapping[str, str]) -> Tab
 
 
 def needing(editor: Any, table: Table, column: str) -> Table:
-    """Return the table with only those clauses, indexes and triggers of its own that name a column."""
+    """Return the table with only those clauses, indexes and triggers that name a column."""
     changed = after_renaming(editor, table, {column: f"{PREFIX}dropped"})
 
     def select(before: Sequence[Any], after: Sequence[Any], wanted: Callable[[Any], bool]) -> list[Any]:
@@ -92,7 +92,7 @@ def needing(editor: Any, table: Table, column: str) -> Table:
 
     return table._replace(
         clauses=select(table.clauses, changed.clauses, lambda clause: clause.column != folded(column)),
-        parts=select(table.parts, changed.parts, lambda part: part.table == folded(table.name)),
+        parts=select(table.parts, changed.parts, lambda part: part.table == folded(table.name) or not part.is_ours),
     )
 
 
@@ -107,6 +107,13 @@ def views_of(editor: Any, table: str) -> list[Part]:
     }:
         views |= more
     return [part for part in parts if not views.isdisjoint(names(part.sql))]
+
+
+def with_siblings(editor: Any, triggers: Sequence[Part]) -> list[Part]:
+    """Return triggers among all others of their tables, in the order of creation, which decides that of firing."""
+    given, tables = {each.name: each for each in triggers}, {each.table for each in triggers}
+    stored = map(Part._make, editor.look_up(_PARTS, "") if triggers else ())
+    return [given.get(each.name, each) for each in stored if each.table in tables]
 
 
 @contextmanager

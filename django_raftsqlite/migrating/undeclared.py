@@ -20,7 +20,17 @@ from .advice import inform, warn_of_drop
 from .comparing.rules import spaced
 from .dropping import BY_DJANGO, drop_computed_from, drop_parts, needs
 from .rebuild import Participant, Rebuild
-from .stored import Part, Table, after_renaming, needing, read_table, savepoint, views_of, without_parts
+from .stored import (
+    Part,
+    Table,
+    after_renaming,
+    needing,
+    read_table,
+    savepoint,
+    views_of,
+    with_siblings,
+    without_parts,
+)
 
 KEPT = "/* kept by a migration */"
 """Marks an index or trigger that Django would have dropped. In a table's SQL, it marks all those of the table."""
@@ -68,7 +78,7 @@ class Undeclared:
             renamed = {_column(old): _column(new) for old, new in altered}
             rebuild.order = [renamed.get(column, column) for column in table.columns]
         # SQLite renames no table while a trigger names a missing one.
-        with without_parts(editor, [part for part in parts if part.table != self._table]):
+        with without_parts(editor, with_siblings(editor, [part for part in parts if part.table != self._table])):
             yield _as_kept([each for each in kept.values() if isinstance(each, Clause)])
         present = {_label(part) for part in read_table(editor, self._table).parts} if parts else set()
         for part in parts:

@@ -15,7 +15,7 @@ from typing import Any
 from uuid import uuid4
 
 import pytest
-from django.db import DataError, IntegrityError, NotSupportedError, connection, migrations, models
+from django.db import DataError, IntegrityError, NotSupportedError, connection, migrations, models, transaction
 from django.db.migrations.state import ProjectState
 from django.db.models import Avg, Case, Count, F, Func, Max, Q, Subquery, Sum, Value, When, Window
 from django.db.models.fields.json import KT
@@ -336,6 +336,26 @@ def test_a_rebuild_keeps_rowids_and_an_altered_columns_collation(migrate: Any) -
     migrate(migrations.RunSQL("ALTER TABLE lossless_item ADD mail text COLLATE NOCASE", state_operations=declared))
     with pytest.raises(NotSupportedError, match="the collation NOCASE of the column mail"):
         migrate(migrations.AlterField("Item", "mail", models.TextField(null=True, unique=True)))
+
+
+def test_a_migration_respects_the_triggers_of_another_table(migrate: Any, rows: Any) -> None:
+    migrate(migrations.AddField("Item", "log", models.TextField(default=""))).create()
+    writes_log = "UPDATE lossless_item SET log = 'x'"
+    raw(f"CREATE TRIGGER one AFTER INSERT ON TABLE BEGIN {writes_log}; UPDATE TABLE SET n = 1; END")
+    raw("CREATE TRIGGER two AFTER INSERT ON TABLE BEGIN UPDATE TABLE SET n = 2; END")
+    before = rows.get(id=rows.create().id).n
+    migrate(migrations.AlterField("Item", "log", models.TextField(unique=True)))
+    assert rows.get(id=rows.create().id).n == before
+    with pytest.raises(NotSupportedError, match="the trigger one needs it"):
+        migrate(migrations.RemoveField("Item", "log"))
+
+
+def test_ignore_conflicts_works_on_a_virtual_table(migrate: Any) -> None:
+    migrate(migrations.RunSQL(["DROP TABLE lossless_item", "CREATE VIRTUAL TABLE lossless_item USING fts5(id)"]))
+    items = migrate()
+    with transaction.atomic():
+        items.bulk_create([items.model(), items.model()], ignore_conflicts=True)
+    assert items.count() == 2
 
 
 def test_the_schema_is_that_of_djangos_backend(rows: Any) -> None:
