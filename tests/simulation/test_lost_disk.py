@@ -20,7 +20,7 @@ def scenario(seed: int) -> Scenario:
     one is cut off."""
     faults = (Fault(1.0, "wipe", -1, amount=0.9),)
     return Scenario(
-        seed=seed, nodes=3, seconds=4.0, delay=(0.0005, 0.003), faults=faults, clients=1, guests=0, keys=2
+        seed=seed, nodes=3, seconds=7.0, delay=(0.0005, 0.003), faults=faults, clients=1, guests=0, keys=2
     )
 
 
