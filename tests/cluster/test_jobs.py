@@ -12,7 +12,7 @@ from django_raftsqlite import dbapi
 from django_raftsqlite.node.calls import Calls
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE_SKIP_LOCKED
-from tests.support.nodes import InProcessNodes, cluster, read, write
+from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 
 NEXT = f"SELECT id FROM job WHERE worker IS NULL ORDER BY id LIMIT 1 {FOR_UPDATE_SKIP_LOCKED}"
 
@@ -52,6 +52,9 @@ def test_polls_of_an_idle_queue_write_nothing_and_take_no_lease(
         raise AssertionError("a poll wanted the write lease")
 
     monkeypatch.setattr(Calls, "begin_turn", begin)
+    for node in trio.nodes:  # a cluster's first current reads make it store the length of its read leases
+        assert take_all(node, "nobody") == 0
+    eventually(lambda: trio.host(trio.leader()).view.members.read_lease_ms, "read leases are in use")
     before = trio.settle()["commit_index"]
     for node in trio.nodes:
         for _ in range(50):

@@ -286,8 +286,9 @@ class Client:
                     names = [chance.randbytes(8).hex() for _ in range(chance.choice([1, 1, 3]))]
                     sql = f"INSERT INTO created (name) VALUES {', '.join(['(?)'] * len(names))} RETURNING id"
                     given.update(zip(names, (id_ for (id_,) in connection.execute(sql, names)), strict=True))
-                    is_long = chance.random() < 0.2  # long enough to let other writers pass
-                    world.sleep(connection.node.config.lease_timeout * 1.2 if is_long else chance.expovariate(20))
+                    long = connection.node.config.lease_timeout * 1.2  # enough to let other writers pass
+                    is_long = chance.random() < 0.2 and long < self.simulation.scenario.seconds
+                    world.sleep(long if is_long else chance.expovariate(20))
                 ((value,),) = connection.execute("SELECT n FROM counter WHERE k = ?", (key,)).fetchall()
                 connection.execute("INSERT INTO done VALUES (?, ?, ?, '', 0, '')", (operation, key, value))
                 world.sleep(chance.expovariate(1 / 0.005))

@@ -233,12 +233,12 @@ class Simulation:
                 return machine
         return None
 
-    def wait(self, condition: Callable[[], bool], seconds: float, what: str) -> None:
+    def wait(self, condition: Callable[[], bool], seconds: float, what: str, every: float = 0.02) -> None:
         """Advance time until ``condition`` holds. Raises Violation if that takes longer than ``seconds``."""
         step = self.world.now
         end = step + seconds
         while not condition():
-            step = self.world.now + 0.02
+            step = self.world.now + every
             if step > end:
                 raise Violation(f"not within {seconds:g} s: {what}\n{self.describe()}")
             self.world.run(step)

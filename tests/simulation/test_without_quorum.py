@@ -90,7 +90,7 @@ def test_a_write_waits_for_the_election_that_ends_a_long_outage():
         cluster.third.kill()
         cluster.let_pass(20.0)
         cluster.third.boot()
-        cluster.wait(lambda: cluster.second.host.view.connected, 30.0, "a quorum is back")
+        cluster.wait(lambda: cluster.second.host.view.connected, 30.0, "a quorum is back", every=0.001)
         assert cluster.leader() is None
         assert cluster.do(cluster.second, insert).result is None
 
