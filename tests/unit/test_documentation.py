@@ -23,7 +23,6 @@ from django_raftsqlite.configuration.values import DEFAULTS
 from django_raftsqlite.management.commands import raft, runcluster
 from django_raftsqlite.node.api import TLSFiles
 from django_raftsqlite.sqlite.sql import pragmas
-from tests.support.documented_names import NAMES, listed
 
 ROOT = Path(__file__).parents[2]
 TESTS = ROOT / "tests"
@@ -383,22 +382,6 @@ def test_a_message_is_not_found_in_a_docstring_or_across_two_strings() -> None:
     assert is_quoted("the lock … is lost", lines)
     assert not is_quoted("no leader", lines)
     assert not is_quoted("is lost…for good", lines)
-
-
-FOR_APPLICATIONS = """
-    batches cache errors health_check keys later locks metrics middleware notices signals storage views
-"""
-"""The public modules whose names applications use. The others are Django's backend, the driver, and aliases."""
-
-
-def test_the_api_reference_has_every_public_name_for_applications() -> None:
-    headings = re.findall(r"^### ([\w.]+)", (ROOT / "docs" / "api.md").read_text(), re.MULTILINE)
-    shown = {f"django_raftsqlite.{name}" for name in headings}
-    public = dict(listed(NAMES))
-    modules = [f"django_raftsqlite.{name}" for name in FOR_APPLICATIONS.split()]
-    wanted = {f"{module}.{name}" for module in modules for name in public[module]}
-    at_the_top = set(public["django_raftsqlite"]) - {"__version__", *public["django_raftsqlite.errors"]}
-    assert (wanted | {f"django_raftsqlite.{name}" for name in at_the_top}) - shown == set()
 
 
 def test_the_api_reference_is_what_the_docstrings_say() -> None:

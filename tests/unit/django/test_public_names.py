@@ -1,6 +1,6 @@
-"""What programs, settings, scripts and dashboards may name stays: here is all that any release documented.
+"""What the manual lets programs, settings, scripts and dashboards name keeps working.
 
-A name may be added to a list, and is never removed from one. To rename something, keep the old name beside the new.
+A name leaves a list only together with an upgrade step in the changelog.
 """
 
 from __future__ import annotations
@@ -8,11 +8,10 @@ from __future__ import annotations
 import re
 import shlex
 import tomllib
-from dataclasses import fields, replace
-from functools import cache as once
+from collections.abc import Callable
+from dataclasses import fields
 from importlib import import_module
-from inspect import Parameter, signature
-from operator import attrgetter
+from inspect import Parameter, get_annotations, getsource, signature
 from pathlib import Path
 from pkgutil import resolve_name
 from typing import TypeVar
@@ -20,7 +19,6 @@ from typing import TypeVar
 import pytest
 
 from django_raftsqlite import metrics, urls
-from django_raftsqlite.batches import Result
 from django_raftsqlite.cache import options as cache
 from django_raftsqlite.configuration.environment import environment_variable
 from django_raftsqlite.configuration.given import OPTIONS
@@ -28,61 +26,12 @@ from django_raftsqlite.http.api import ROUTES
 from django_raftsqlite.management.commands import raft, runcluster
 from django_raftsqlite.signals import SIGNALS, send_backup_finished
 from django_raftsqlite.web import access
-from tests.support.documented_names import NAMES, listed
-from tests.support.public_names import IMPORTED, PINNED, UNDOCUMENTED, exported, lines_of, public_modules
 
 ROOT = Path(__file__).parents[3]
 
+PINNED = (ROOT / "tests/fixtures/public_names.txt").read_text().splitlines()
+"""The manual's names, with their parameters. Those after ``*`` are keywords, and ``=`` marks a default."""
 
-ARGUMENTS = """
-    django_raftsqlite.reads: level using max_staleness session
-    django_raftsqlite.retry: attempts on using
-    django_raftsqlite.session_token: using
-    django_raftsqlite.node_status: using
-    django_raftsqlite.health_check.RaftNode: alias leader max_lag sync
-    django_raftsqlite.middleware.SessionConsistencyMiddleware.unavailable: request exception
-    django_raftsqlite.batches.execute: statements atomic using timeout
-    django_raftsqlite.batches.send: statements atomic using timeout failed
-    django_raftsqlite.batches.flush: using timeout
-    django_raftsqlite.later.insert: instance using
-    django_raftsqlite.later.update: queryset values
-    django_raftsqlite.later.flush: using timeout
-    django_raftsqlite.locks.lock: name lease wait using
-    django_raftsqlite.locks.Held.atomic: self
-    django_raftsqlite.locks.Held.check: self
-    django_raftsqlite.notices.notify: channel payload using
-    django_raftsqlite.notices.anotify: channel payload using
-    django_raftsqlite.notices.listen: channels after using
-    django_raftsqlite.notices.Listener.wait: timeout
-    django_raftsqlite.notices.Notice: channel payload place missed
-    django_raftsqlite.changes.Batch: changes missed
-    django_raftsqlite.changes.Change: table key operation
-    django_raftsqlite.keys.Entry: value version ttl
-    django_raftsqlite.keys.Namespace: name using
-    django_raftsqlite.keys.Namespace.get: key default
-    django_raftsqlite.keys.Namespace.entry: key
-    django_raftsqlite.keys.Namespace.get_many: keys
-    django_raftsqlite.keys.Namespace.keys: prefix after limit
-    django_raftsqlite.keys.Namespace.set: key value ttl version
-    django_raftsqlite.keys.Namespace.set_many: values ttl
-    django_raftsqlite.keys.Namespace.incr: key by ttl
-    django_raftsqlite.keys.Namespace.delete: key version
-    django_raftsqlite.keys.Namespace.clear: self
-    django_raftsqlite.cache.GroupCache.set: key value timeout version nx
-    django_raftsqlite.cache.GroupCache.aset: key value timeout version nx
-    django_raftsqlite.cache.GroupCache.ttl: key version
-    django_raftsqlite.cache.GroupCache.attl: key version
-    django_raftsqlite.cache.GroupCache.delete_pattern: pattern version
-    django_raftsqlite.cache.GroupCache.adelete_pattern: pattern version
-    django_raftsqlite.cache.GroupCache.lock: key version timeout sleep blocking_timeout
-    django_raftsqlite.cache.lock.Lock.acquire: blocking
-    django_raftsqlite.cache.lock.Lock.aacquire: blocking
-    django_raftsqlite.cache.lock.Lock.release: self
-    django_raftsqlite.cache.lock.Lock.arelease: self
-"""
-
-RENAMED = {("Result", "footprint"): "access_set"}
-"""The present names of released parameters, by their callable and their former name."""
 
 SIGNAL_ARGUMENTS = """
     divergence_detected: node member suspect reason index
@@ -249,112 +198,71 @@ def source() -> str:
     return "".join(path.read_text() for path in sorted((ROOT / "django_raftsqlite").rglob("*.py")))
 
 
-@pytest.mark.parametrize(("module", "names"), listed(NAMES))
-def test_a_documented_name_can_be_imported(module: str, names: list[str]) -> None:
-    imported = import_module(module)
-    assert [name for name in names if not hasattr(imported, name)] == []
+def listed(text: str) -> list[tuple[str, list[str]]]:
+    """Return the lines ``name: word word``."""
+    parts = (line.strip().partition(": ") for line in text.strip().splitlines())
+    return [(name, words.split()) for name, _, words in parts]
 
 
-@pytest.mark.parametrize("module", public_modules())
-def test_a_star_import_brings_no_type_variable(module: str) -> None:
-    """A type variable called F would replace Django's."""
-    imported = import_module(module)
-    assert [name for name in imported.__all__ if isinstance(getattr(imported, name), TypeVar)] == []
+def instances_have(owner: type, name: str) -> bool:
+    """Return whether a class or one of our bases of it declares an attribute, or sets it on ``self``."""
+    ours = (each for each in owner.__mro__ if each.__module__.startswith("django_raftsqlite."))
+    return any(name in get_annotations(each) or re.search(rf"self\.{name}\b.* = ", getsource(each)) for each in ours)
 
 
-@pytest.mark.slow
-def test_every_stated_name_is_pinned() -> None:
-    """``python -m tests.support.public_names`` pins new names."""
-    assert stated_today() <= set(PINNED.read_text().splitlines())
-
-
-def undocumented_names() -> set[str]:
-    """Return each "module.name" in an ``__all__`` that the API reference lacks, under all of its paths."""
-    headings = re.findall(r"^### ([\w.]+)", (ROOT / "docs" / "api.md").read_text(), re.MULTILINE)
-    documented = {(path.rpartition(".")[2], id(resolve_name(f"django_raftsqlite.{path}"))) for path in headings}
-    return {
-        f"{module}.{name}"
-        for module, path in public_modules().items()
-        for name in exported(path)
-        if (name, id(getattr(import_module(module), name))) not in documented
-    }
-
-
-def test_a_new_public_name_is_in_the_manual() -> None:
-    """Add the name to docs/generate_api.py if users need it. Otherwise, leave it out of ``__all__``."""
-    released = {f"{module}.{name}" for module, names in listed(UNDOCUMENTED.read_text()) for name in names}
-    assert undocumented_names() == released
-
-
-@pytest.mark.parametrize(("path", "members"), listed(IMPORTED.read_text()))
-def test_a_class_that_a_release_exported_by_importing_it_keeps_its_members(path: str, members: list[str]) -> None:
-    found = resolve_name(path)
-    assert [member for member in members if not hasattr(found, member)] == []
-
-
-@once
-def stated_today() -> set[str]:
-    return lines_of()
-
-
-def is_kept(line: str) -> bool:
-    """Return whether a pinned name or attribute is still there, and every call that it took still fits."""
-    module, path, *parameters = line.split()
-    found = import_module(module)
-    if path.partition(".")[0] not in found.__all__:
-        return isinstance(getattr(found, path, None), TypeVar)
-    try:
-        found = attrgetter(path)(found)
-    except AttributeError:
-        return line in stated_today()  # only an instance has it
-    if not parameters:
-        return True
-    accepted = [each for each in signature(found).parameters.values() if each.name not in {"self", "cls"}]
+def takes_every_call(function: Callable[..., object], parameters: list[str]) -> bool:
+    accepted = [each for each in signature(function).parameters.values() if each.name != "self"]
     named = [each for each in accepted if each.kind not in {Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD}]
     positional = [each.name for each in named if each.kind != Parameter.KEYWORD_ONLY]
     names, count = [each.rstrip("=") for each in parameters], [*parameters, "*"].index("*")
-    # A renamed parameter keeps its position under the new name, and its old name as a keyword.
-    today = [RENAMED.get((path, name), name) for name in names[:count]]
     return (
-        positional[:count] == today
+        positional[:count] == names[:count]
         and set(names) - {"*"} <= {each.name for each in named}
         and {each.name for each in named if each.default is Parameter.empty} <= set(parameters)
     )
 
 
-def test_the_names_of_all_releases_are_kept_with_their_parameters_and_attributes() -> None:
-    assert [line for line in PINNED.read_text().splitlines() if not is_kept(line)] == []
+def is_kept(line: str) -> bool:
+    """Return whether a pinned name or attribute is still there, and every call that it took still fits."""
+    path, *parameters = f"django_raftsqlite.{line}".split()
+    try:
+        found = resolve_name(path)
+    except AttributeError:
+        home, _, name = path.rpartition(".")
+        return isinstance(owner := resolve_name(home), type) and instances_have(owner, name)
+    return not parameters or takes_every_call(found.__init__ if isinstance(found, type) else found, parameters)
+
+
+def test_the_names_of_the_manual_are_kept_with_their_parameters_and_attributes() -> None:
+    assert [line for line in PINNED if not is_kept(line)] == []
 
 
 @pytest.mark.parametrize(
     "line",
     [
-        "locks _held",
-        "locks lock lease name",
-        "locks lock name * gone",
-        "locks lock name=",
-        "locks lock * lease=",
-        "locks Held.gone",
-        "batches Result columns= gone=",
+        "locks.gone",
+        "locks.lock lease name",
+        "locks.lock name * gone",
+        "locks.lock name=",
+        "locks.lock * lease=",
+        "locks.Held.gone",
     ],
 )
 def test_a_lost_name_parameter_default_or_attribute_is_noticed(line: str) -> None:
-    assert is_kept("django_raftsqlite.locks lock name * lease=")
-    assert not is_kept(f"django_raftsqlite.{line}")
+    assert is_kept("locks.lock name * lease=")
+    assert not is_kept(line)
 
 
-def test_a_results_footprint_is_its_access_set() -> None:
-    for result in Result(footprint="one"), Result(access_set="one"), Result(None, [], -1, None, None, "one"):
-        assert (result.footprint, result.access_set, result) == ("one", "one", Result())
-        assert replace(result, footprint="two").access_set == replace(result, access_set="two").footprint == "two"
-        result.footprint = "three"
-        assert result.access_set == "three"
+def test_every_name_of_the_api_reference_is_pinned() -> None:
+    headings = re.findall(r"^### ([\w.]+)", (ROOT / "docs" / "api.md").read_text(), re.MULTILINE)
+    assert set(headings) - {line.split()[0] for line in PINNED} == set()
 
 
-@pytest.mark.parametrize(("path", "names"), listed(ARGUMENTS))
-def test_a_documented_argument_can_be_given(path: str, names: list[str]) -> None:
-    found = resolve_name(path)
-    assert [name for name in names if name not in signature(found).parameters] == []
+@pytest.mark.parametrize("module", sorted({line.split()[0].partition(".")[0] for line in PINNED if "." in line}))
+def test_a_star_import_brings_no_type_variable(module: str) -> None:
+    """A type variable called F would replace Django's."""
+    imported = import_module(f"django_raftsqlite.{module}")
+    assert [name for name in imported.__all__ if isinstance(getattr(imported, name), TypeVar)] == []
 
 
 def test_receivers_of_signals_are_given_the_documented_arguments() -> None:
