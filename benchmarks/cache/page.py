@@ -16,12 +16,12 @@ import statistics
 import subprocess
 import sys
 import tempfile
-import zipfile
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 from tests.process.cluster import ROOT
+from tests.support.archives import unpack
 from tests.support.ports import free_ports
 
 OURS = "this checkout"
@@ -82,8 +82,7 @@ def main() -> int:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-page-", dir=options.dir)))
         packages = {OURS: ROOT}
         if options.wheel:
-            with zipfile.ZipFile(options.wheel) as wheel:
-                wheel.extractall(folder / "released")
+            unpack(options.wheel, folder / "released")
             packages[options.wheel.name.split("-")[1]] = folder.resolve() / "released"
         sites = {name: start(stack, package, folder / str(n)) for n, (name, package) in enumerate(packages.items())}
         for turn in range(options.rounds):

@@ -11,13 +11,13 @@ import subprocess
 import sys
 import tempfile
 import time
-import zipfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from tests.support.archives import unpack
 from tests.support.setups import POSTGRESQL
 
 from ..common.postgresql import find_programs, make_locale, other_user
@@ -157,11 +157,10 @@ def moved_in(folder: Path, source: Site, wheel: Path | None = None) -> Site:
     package = ROOT
     if wheel is not None:
         package = folder = folder / wheel.stem
-        with zipfile.ZipFile(wheel) as archive:
-            archive.extractall(package)
+        unpack(wheel, package)
     path = folder / "db.sqlite3"
     options = {"reads": "current", **POSTGRESQL}
-    if not (source.has_locale and (package / "django_raftsqlite/postgresql/collation").exists()):
+    if not source.has_locale:
         del options["collation"]
     site = Site({"ENGINE": "django_raftsqlite", "NAME": str(path), "OPTIONS": options}, package)
     if not path.exists():

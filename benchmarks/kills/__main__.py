@@ -14,7 +14,6 @@ import signal
 import sys
 import tempfile
 import time
-import zipfile
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
@@ -23,6 +22,7 @@ from pathlib import Path
 import psutil
 
 from tests.process.cluster import wait_until
+from tests.support.archives import unpack
 
 from .. import real
 from ..common.network import Loopback
@@ -113,8 +113,7 @@ def main() -> None:
         closing(TroubledSite(name, Path(options.keep or folder).resolve())) as site,
     ):
         if options.wheel:
-            with zipfile.ZipFile(options.wheel) as wheel:
-                wheel.extractall(site.folder.parent / "released")
+            unpack(options.wheel, site.folder.parent / "released")
         site.start()
         until = time.monotonic() + 60 * options.minutes
         with ThreadPoolExecutor(options.visitors) as pool:

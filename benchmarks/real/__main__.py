@@ -15,7 +15,6 @@ import statistics
 import subprocess
 import sys
 import tempfile
-import zipfile
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -24,6 +23,7 @@ from rich.console import Console
 from rich.table import Table
 
 from tests.process.cluster import ROOT
+from tests.support.archives import unpack
 
 from ..common.contenders import processor_seconds
 from ..common.machine import describe
@@ -146,8 +146,7 @@ def main() -> None:
         options.keep = (options.keep or folder).resolve()
         console.print(describe(folder))
         if options.wheel:
-            with zipfile.ZipFile(options.wheel) as wheel:
-                wheel.extractall(folder / "released")
+            unpack(options.wheel, folder / "released")
             names += [name + RELEASED for name in names if name != SQLITE3]
         sites = [Site(name, folder, options.keep, stack) for name in names]
         for view in options.views:

@@ -17,7 +17,6 @@ import signal
 import sys
 import tempfile
 import time
-import zipfile
 from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -27,6 +26,7 @@ from rich.console import Console
 from django_raftsqlite.node.host import SETTLE_SECONDS
 from tests.process.cluster import ROOT
 from tests.process.namespaces import NotAllowed
+from tests.support.archives import unpack
 
 from .. import real
 from ..common.machine import describe
@@ -68,8 +68,7 @@ def main() -> int:
         folder.chmod(0o755)  # PostgreSQL runs as another user
         console.print(describe(folder))
         if options.wheel:
-            with zipfile.ZipFile(options.wheel) as wheel:
-                wheel.extractall(folder / "released")
+            unpack(options.wheel, folder / "released")
         with closing(Network()) as network:
             results: Results = {}
             for mixes, names in (dict.fromkeys(SITES, ()) if options.contenders else RACES).items():

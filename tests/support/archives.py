@@ -19,6 +19,15 @@ def extract_all(archive: tarfile.TarFile, folder: Path | str) -> None:
     archive.extractall(folder)
 
 
+def unpack(wheel: Path, folder: Path) -> None:
+    """Extract a release, so that today's helpers can import its modules by today's names."""
+    shutil.unpack_archive(wheel, folder, "zip")
+    for name in ("core", "backend", "ops"):
+        if not (part := folder / "django_raftsqlite" / name).exists():
+            part.mkdir()
+            shutil.copy(Path(__file__).with_name("former_layout.py"), part / "__init__.py")
+
+
 @cache
 def unpacked(release: Path) -> Path:
     """Return a folder for PYTHONPATH with a release's code. From a wheel, each process would compile it again."""
@@ -26,5 +35,5 @@ def unpacked(release: Path) -> Path:
         return release
     folder = Path(tempfile.mkdtemp(prefix="raftsqlite-release-"))
     atexit.register(shutil.rmtree, folder)
-    shutil.unpack_archive(release, folder, "zip")
+    unpack(release, folder)
     return folder
