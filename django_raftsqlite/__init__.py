@@ -35,8 +35,8 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from .common import logs as _logs  # noqa: F401 - before any module has a logger
-from .common import removed as _removed
+from .core.common import logs as _logs  # noqa: F401 - before any module has a logger
+from .core.common import removed as _removed
 
 if TYPE_CHECKING:
     from .consistency import reads

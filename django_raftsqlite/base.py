@@ -26,24 +26,24 @@ from . import dbapi
 from .backups.model_caches import watch_model_caches
 from .checks.refusals import refuse_silent_faults
 from .client import DatabaseClient
-from .common.interruptions import is_interruption
 from .configuration import Configuration, configure
 from .configuration.following import complete
 from .consistency import AliasUsage
+from .core.common.interruptions import is_interruption
+from .core.driver.types import text_converter
+from .core.node.api import NodeConfig
+from .core.node.registry import open_node
+from .core.sqlite import forking
+from .core.sqlite.text import cached_if_short, statements
 from .creation import DatabaseCreation
-from .dbapi.types import text_converter
 from .errors import ErrorWrapper, HostLost, Unavailable
 from .features import DatabaseFeatures
 from .gateway.connections import begun_by_test_case, order_hooks
 from .introspection import DatabaseIntrospection
-from .node.api import NodeConfig
-from .node.registry import open_node
 from .operations import DatabaseOperations
 from .postgresql.agreement import check_read, check_write
 from .retrying import check_statement
 from .schema import DatabaseSchemaEditor
-from .sqlite import forking
-from .sqlite.text import cached_if_short, statements
 from .validation import DatabaseValidation, register_checks
 from .web.shared_folders import guard_storages
 

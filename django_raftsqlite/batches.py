@@ -17,11 +17,11 @@ from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.transaction import TransactionManagementError
 from django.utils.asyncio import async_unsafe
 
-from . import exceptions as driver
 from .base import driver_style
-from .common.interruptions import raise_if_interruption
 from .configuration import configure
 from .consistency import AliasUsage, user_session
+from .core import exceptions as driver
+from .core.common.interruptions import raise_if_interruption
 from .gateway import Fence, Gateway, Result, batches, gateway, traits
 from .gateway.batches import OUTAGES, TOLD_EVERY, count_dropped
 from .gateway.connections import has_node, in_own_transaction, runs_first

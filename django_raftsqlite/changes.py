@@ -18,9 +18,9 @@ from django.db.migrations.utils import resolve_relation
 from django.db.models import Model, QuerySet
 from django.db.transaction import TransactionManagementError
 
-from .common.clock import monotonic
-from .common.interruptions import is_interruption
 from .consistency import reads
+from .core.common.clock import monotonic
+from .core.common.interruptions import is_interruption
 from .errors import (
     CommitOutcomeUnknown,
     HostLost,

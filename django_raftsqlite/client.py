@@ -17,7 +17,7 @@ from django.core.management import CommandError
 from django.db import OperationalError
 from django.db.backends.base.client import BaseDatabaseClient
 
-from .sqlite.determinism.connections import open_reader
+from .core.sqlite.determinism.connections import open_reader
 
 __all__ = ["DatabaseClient"]
 

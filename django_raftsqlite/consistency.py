@@ -10,11 +10,11 @@ from typing import Any, NamedTuple, overload
 
 from django.utils.connection import ConnectionDoesNotExist
 
-from .common.decorators import F, wrapped
-from .common.removed import INSTEAD_OF_REQUEST
-from .common.wording import listed
-from .dbapi.freshness import LEVELS, LOCAL, Freshness, Level, SeenState
-from .node.api import NodeConfig
+from .core.common.decorators import F, wrapped
+from .core.common.removed import INSTEAD_OF_REQUEST
+from .core.common.wording import listed
+from .core.driver.freshness import LEVELS, LOCAL, Freshness, Level, SeenState
+from .core.node.api import NodeConfig
 from .retrying import note_commit
 
 __all__ = ["LEVELS", "AliasUsage", "UserSession", "before_read", "reads", "used_databases", "user_session"]

@@ -16,11 +16,11 @@ import apsw
 from django.db import DEFAULT_DB_ALIAS
 from django.db.backends.sqlite3.creation import DatabaseCreation as SQLiteDatabaseCreation
 
-from .common.files import hide_from_git
-from .common.unhooked import UnhookedConnection
 from .configuration import TEST
-from .node.registry import close_node
-from .sqlite.tables import drop_internal_tables
+from .core.common.files import hide_from_git
+from .core.common.unhooked import UnhookedConnection
+from .core.node.registry import close_node
+from .core.sqlite.tables import drop_internal_tables
 
 __all__ = ["DatabaseCreation"]
 

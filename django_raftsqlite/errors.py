@@ -22,8 +22,8 @@ from typing import Any
 
 from django.db.utils import DatabaseErrorWrapper, Error, NotSupportedError, OperationalError
 
-from . import exceptions
-from .sqlite.errors import MISSING_COLLATION
+from .core import exceptions
+from .core.sqlite.errors import MISSING_COLLATION
 
 __all__ = [
     "DJANGO_CLASS",

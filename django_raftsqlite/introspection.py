@@ -8,9 +8,9 @@ from django.db.backends.base.introspection import TableInfo
 from django.db.backends.sqlite3.introspection import DatabaseIntrospection as SQLiteDatabaseIntrospection
 from sqlparse.exceptions import SQLParseError
 
-from .sqlite.service_tables import COMPANION, DERIVED
-from .sqlite.sql.create_table import clauses_of, columns_of, joined
-from .sqlite.tables import PREFIX as OWN_TABLES
+from .core.sqlite.service_tables import COMPANION, DERIVED
+from .core.sqlite.sql.create_table import clauses_of, columns_of, joined
+from .core.sqlite.tables import PREFIX as OWN_TABLES
 
 __all__ = ["OWN_TABLES", "DatabaseIntrospection"]
 

@@ -16,9 +16,9 @@ from asgiref.sync import sync_to_async
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.transaction import TransactionManagementError
 
-from .common.decorators import F, wrapped
-from .common.interruptions import Event
-from .common.removed import instead_of_concurrent
+from .core.common.decorators import F, wrapped
+from .core.common.interruptions import Event
+from .core.common.removed import instead_of_concurrent
 from .gateway import MAX_LEASE_MS, MAX_NAME_LENGTH, gateway, locks
 from .gateway.connections import (
     check_at_commit,

@@ -5,11 +5,11 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Mapping
 
-from .common.clock import monotonic
 from .configuration.following import port_offset, shifted
-from .exceptions import OperationalError
-from .node.api import Backend
-from .node.status_types import NodeStatus
+from .core.common.clock import monotonic
+from .core.exceptions import OperationalError
+from .core.node.api import Backend
+from .core.node.status_types import NodeStatus
 from .status import has_begun, has_leader, votes
 
 __all__ = ["POLL", "change_machine", "follower_address"]

@@ -15,9 +15,9 @@ from django.http import HttpRequest, HttpResponse, HttpResponseBase, HttpRespons
 from django.utils.cache import add_never_cache_headers, patch_vary_headers
 
 from .consistency import UserSession, user_session
-from .dbapi.freshness import SeenState
+from .core.driver.freshness import SeenState
+from .core.exceptions import Error
 from .errors import Unavailable
-from .exceptions import Error
 from .status import aliases
 from .tokens import committed, decode, encode
 

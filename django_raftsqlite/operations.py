@@ -16,13 +16,13 @@ from django.db.models.expressions import Col
 from django.utils.functional import cached_property
 from django.utils.timezone import get_current_timezone
 
-from .dbapi.types import adapt
+from .core.driver.types import adapt
+from .core.sqlite.entry import SQLiteValue
+from .core.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
+from .core.sqlite.sql.selects import locking_options
 from .migrating.watches import EXISTS, POSITIONS
 from .postgresql.library_compilers import extend_to_libraries
 from .postgresql.marker import look_up
-from .sqlite.entry import SQLiteValue
-from .sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
-from .sqlite.sql.selects import locking_options
 
 __all__ = ["DatabaseOperations"]
 

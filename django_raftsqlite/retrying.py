@@ -15,9 +15,9 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.transaction import TransactionManagementError
 from django.utils.asyncio import async_unsafe
 
-from .common.decorators import F, wrapped
+from .core.common.decorators import F, wrapped
+from .core.exceptions import CommitOutcomeUnknown
 from .errors import TransactionConflict
-from .exceptions import CommitOutcomeUnknown
 from .gateway.connections import in_test_transaction
 from .gateway.retried_ids import RetriedIds
 

@@ -18,8 +18,8 @@ from django.db.utils import load_backend
 from django.dispatch import Signal
 
 from .backups.manifest import Manifest
-from .node.events import Events, LeaderChanged, MemberChanged, NodeReady
-from .node.integrity.suspect import Difference
+from .core.node.events import Events, LeaderChanged, MemberChanged, NodeReady
+from .core.node.integrity.suspect import Difference
 
 if TYPE_CHECKING:
     from django.db.models import Model

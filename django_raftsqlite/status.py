@@ -14,10 +14,10 @@ from django.db import DEFAULT_DB_ALIAS, Error, connections
 
 from .configuration import configure
 from .configuration.following import followed_by
-from .exceptions import OperationalError
-from .node.process import ProcessNode
-from .node.registry import open_node
-from .node.status_types import MemberStatus, NodeFigures, NodeStatus
+from .core.exceptions import OperationalError
+from .core.node.process import ProcessNode
+from .core.node.registry import open_node
+from .core.node.status_types import MemberStatus, NodeFigures, NodeStatus
 
 __all__ = [
     "Demands",

@@ -8,11 +8,11 @@ from collections.abc import Mapping
 from django.core.signing import BadSignature, Signer
 from django.db import DEFAULT_DB_ALIAS, connections
 
-from .dbapi.errors import borrowed
-from .dbapi.freshness import SeenState
-from .node.api import NodeConfig
-from .node.registry import open_node
-from .sqlite.tables import read_base
+from .core.driver.errors import borrowed
+from .core.driver.freshness import SeenState
+from .core.node.api import NodeConfig
+from .core.node.registry import open_node
+from .core.sqlite.tables import read_base
 from .status import node_of
 
 __all__ = ["SALT", "committed", "decode", "encode", "session_token"]

@@ -13,7 +13,7 @@ from django.db.backends.base.validation import BaseDatabaseValidation
 from .checks import caches, compatibility, contrib, libraries, migrations, moving, node, plain_schemas, settings, site
 from .configuration import TEST, Configuration, configure, find_problems
 from .consistency import reads
-from .node.start.members_file import is_alone
+from .core.node.start.members_file import is_alone
 from .status import aliases
 
 __all__ = ["DatabaseValidation", "Messages", "check_alias", "check_deployment", "check_group", "check_settings"]

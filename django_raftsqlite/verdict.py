@@ -9,12 +9,12 @@ from dataclasses import dataclass
 from .checks.certificates import SOON
 from .checks.coverage import uncovered
 from .checks.node import BACKUP_AGE_SECONDS, CLOCKS_APART_SECONDS
-from .common.encryption import FIND_KEY
-from .common.wording import catching_up, left_archive, seconds, size
 from .configuration.following import followed_by, port_offset, shifted
 from .configuration.purposes import only_caches
-from .node.status_types import ArchiveStatus, BackupStatus, MemberStatus, NodeStatus, SqliteMoveStatus
-from .node.telemetry.releases import is_outdated
+from .core.common.encryption import FIND_KEY
+from .core.common.wording import catching_up, left_archive, seconds, size
+from .core.node.status_types import ArchiveStatus, BackupStatus, MemberStatus, NodeStatus, SqliteMoveStatus
+from .core.node.telemetry.releases import is_outdated
 from .status import has_begun, has_leader, votes
 
 __all__ = [

@@ -19,8 +19,8 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.registry import close_nodes, open_node
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.registry import close_nodes, open_node
 from tests.support.object_stores import STORES, Settings
 
 from ..common.machine import resident
@@ -88,8 +88,8 @@ def backup(file: Path, settings: Settings) -> Figures:
 def restore(file: Path, settings: Settings) -> Figures:
     """Put the newest one back."""
     from django_raftsqlite.backups.keeping import find_backups
-    from django_raftsqlite.backups.progress import SILENT
     from django_raftsqlite.backups.restoring import fetch_backup, from_fetched
+    from django_raftsqlite.core.common.progress import SILENT
 
     config, place = _open(file, settings)
 

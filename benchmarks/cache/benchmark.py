@@ -66,7 +66,7 @@ def main() -> int:
             console.print(f"Redis is left out: {error}", highlight=False)
             port = None
         names = set_up(folder, port)
-        from django_raftsqlite.node.registry import close_nodes
+        from django_raftsqlite.core.node.registry import close_nodes
 
         stack.callback(close_nodes)
         rates = race(names, options.rounds, options.seconds)

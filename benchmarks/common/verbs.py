@@ -19,9 +19,9 @@ from ledger.models import Account, Event
 from ledger.services import transfer
 
 from django_raftsqlite import batches, reads
+from django_raftsqlite.core.sqlite.dry_run.speculative import SpeculativeConnection
 from django_raftsqlite.keys import Namespace
 from django_raftsqlite.locks import lock
-from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
 
 ACCOUNTS = 64
 EVENTS = 2000

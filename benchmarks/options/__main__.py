@@ -11,7 +11,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from statistics import median, quantiles
 
-from django_raftsqlite.common.encryption import new_key
+from django_raftsqlite.core.common.encryption import new_key
 from tests.process.backed_up_site import ALONE, RunningStore, directory
 from tests.support import setups
 from tests.support.ports import free_ports

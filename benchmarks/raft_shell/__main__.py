@@ -22,9 +22,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from django_raftsqlite.raft.config import RaftConfig
-from django_raftsqlite.raft.delivery import Listener
-from django_raftsqlite.raft.driver import RaftDriver
+from django_raftsqlite.core.raft.config import RaftConfig
+from django_raftsqlite.core.raft.delivery import Listener
+from django_raftsqlite.core.raft.driver import RaftDriver
 
 
 class Load(Listener):

@@ -15,7 +15,7 @@ from django.core.wsgi import get_wsgi_application
 from django.db import connection
 from django.test import RequestFactory
 
-from django_raftsqlite.node.attach import wire
+from django_raftsqlite.core.node.attach import wire
 from django_raftsqlite.status import node_figures
 
 

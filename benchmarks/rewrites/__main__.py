@@ -16,7 +16,7 @@ from rich.console import Console
 from rich.table import Table
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.node.registry import close_nodes
+from django_raftsqlite.core.node.registry import close_nodes
 
 from ..common.machine import resident
 

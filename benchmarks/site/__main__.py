@@ -23,7 +23,7 @@ from pathlib import Path
 
 from rich.console import Console
 
-from django_raftsqlite.node.host import SETTLE_SECONDS
+from django_raftsqlite.core.node.host import SETTLE_SECONDS
 from tests.process.cluster import ROOT
 from tests.process.namespaces import NotAllowed
 from tests.support.archives import unpack

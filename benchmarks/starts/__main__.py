@@ -20,10 +20,10 @@ from pathlib import Path
 from typing import Any
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.host import HostedNode
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.sqlite.entry import Entry, encode_entry
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.host import HostedNode
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.sqlite.entry import Entry, encode_entry
 
 STARTS = 5
 AT_ONCE = 500

@@ -20,8 +20,8 @@ from django.urls import path, reverse
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_POST, require_safe
 
+from ..core.node.status_types import NodeStatus, TransactionStatus
 from ..models import Raft
-from ..node.status_types import NodeStatus, TransactionStatus
 from ..status import aliases, node_figures, node_status
 from ..verdict import Verdict, judge
 from ..web.access import APP, MODEL

@@ -14,8 +14,8 @@ from ..backups.places import storage_place
 from ..backups.taking import BackupFailed, take_backup
 from ..configuration import configure
 from ..configuration.following import with_followers
+from ..core.node.status_types import MemberStatus, NodeStatus
 from ..machines import change_machine
-from ..node.status_types import MemberStatus, NodeStatus
 from ..status import node_of, votes
 
 logger = logging.getLogger("django_raftsqlite.admin")

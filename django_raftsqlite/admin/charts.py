@@ -6,8 +6,8 @@ import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from ..common.wording import UNKNOWN, rate, seconds
-from ..node.status_types import RecentPoint
+from ..core.common.wording import UNKNOWN, rate, seconds
+from ..core.node.status_types import RecentPoint
 
 SPANS = (60.0, 120.0, 300.0, 600.0)
 """Seconds that a chart shows: the least of these that holds all points, or the last."""

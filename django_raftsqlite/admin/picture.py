@@ -7,8 +7,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from ..common.wording import UNKNOWN, known, rate, seconds, size
-from ..node.status_types import (
+from ..core.common.wording import UNKNOWN, known, rate, seconds, size
+from ..core.node.status_types import (
     ArchiveStatus,
     CatchingUpStatus,
     LogStatus,

@@ -16,9 +16,9 @@ from django.core import checks
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from ..checks.moving import left_behind
-from ..common.interruptions import raise_if_interruption
 from ..configuration import configure
 from ..configuration.following import ENGINE
+from ..core.common.interruptions import raise_if_interruption
 from ..migrating.advice import OPTION
 from ..migrating.trial import temporary_databases
 from ..postgresql.collation.names import meaning_of

@@ -17,7 +17,7 @@ from typing import Final
 from django.apps import AppConfig, apps
 from django.conf import settings
 
-from ..common.properties import cached_property
+from ..core.common.properties import cached_property
 
 UNREADABLE: Final = (OSError, SyntaxError, ValueError, RecursionError, MemoryError)
 """The errors of reading, parsing or walking a file. Python's parser reports deep nesting by the last two."""

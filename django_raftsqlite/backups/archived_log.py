@@ -12,11 +12,11 @@ from itertools import dropwhile, pairwise
 from math import inf
 from typing import NamedTuple
 
-from ..common.clock import monotonic
-from ..common.encryption import MAGIC, NO_KEY, KeyFile, UnusableKey
-from ..node.api import ArchiveConfig, NodeConfig
-from ..node.log.archive_keys import TURNED_OFF, holds_encrypted, marks_of
-from ..node.log.archive_segments import (
+from ..core.common.clock import monotonic
+from ..core.common.encryption import MAGIC, NO_KEY, KeyFile, UnusableKey
+from ..core.node.api import ArchiveConfig, NodeConfig
+from ..core.node.log.archive_keys import TURNED_OFF, holds_encrypted, marks_of
+from ..core.node.log.archive_segments import (
     BLOCK_BITS,
     BadSegment,
     LogEntry,
@@ -28,8 +28,8 @@ from ..node.log.archive_segments import (
     newest_first,
     parse_name,
 )
-from ..sqlite.entry import ItemKind, decode_entry
-from ..sqlite.replay.aborts import Abort, aborts_in
+from ..core.sqlite.entry import ItemKind, decode_entry
+from ..core.sqlite.replay.aborts import Abort, aborts_in
 from .keeping import find_backups
 from .manifest import Manifest
 from .ownership import Left, Owner, OwnerDescription, owner_of

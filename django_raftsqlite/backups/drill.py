@@ -9,14 +9,15 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
 
-from ..common import wording
-from ..common.clock import monotonic
-from ..common.encryption import FIND_KEY, NO_KEY, KeyFile
-from ..common.temporary import locked_folder
-from ..node.api import NodeConfig
-from ..node.log.archive_watch import read_drills
-from ..sqlite.determinism.connections import open_for_inspection
-from ..sqlite.tables import State, load_state
+from ..core.common import wording
+from ..core.common.clock import monotonic
+from ..core.common.encryption import FIND_KEY, NO_KEY, KeyFile
+from ..core.common.progress import SILENT, Progress
+from ..core.common.temporary import locked_folder
+from ..core.node.api import NodeConfig
+from ..core.node.log.archive_watch import read_drills
+from ..core.sqlite.determinism.connections import open_for_inspection
+from ..core.sqlite.tables import State, load_state
 from .archived_log import Log, unopened, upload_seconds
 from .exporting import export
 from .keeping import choose, find_backups
@@ -24,7 +25,6 @@ from .manifest import SUFFIX, Manifest
 from .ownership import Owner, OwnerDescription
 from .places import Place
 from .point_in_time import Kept, Reached, Target, replay
-from .progress import SILENT, Progress
 from .restoring import RestoreFailed, fetch_backup, restore_errors
 from .taking import scratch_folder
 

@@ -10,18 +10,18 @@ from typing import Any, TypeVar
 
 import apsw
 
-from ..common import files
-from ..common.temporary import locked_folder, machine_tag
-from ..common.unhooked import UnhookedConnection
-from ..node.api import NodeConfig
-from ..sqlite.determinism.connections import open_for_inspection
-from ..sqlite.file.copying import layout_of, need_space
-from ..sqlite.free_space import use_best_temporary_folder
-from ..sqlite.replay.restoring import prepare
-from ..sqlite.service_tables import CHANGES, COMPANION
-from ..sqlite.tables import drop_internal_tables
-from ..sqlite.text import quoted
-from .progress import SILENT, Progress
+from ..core.common import files
+from ..core.common.progress import SILENT, Progress
+from ..core.common.temporary import locked_folder, machine_tag
+from ..core.common.unhooked import UnhookedConnection
+from ..core.node.api import NodeConfig
+from ..core.sqlite.determinism.connections import open_for_inspection
+from ..core.sqlite.file.copying import layout_of, need_space
+from ..core.sqlite.free_space import use_best_temporary_folder
+from ..core.sqlite.replay.restoring import prepare
+from ..core.sqlite.service_tables import CHANGES, COMPANION
+from ..core.sqlite.tables import drop_internal_tables
+from ..core.sqlite.text import quoted
 from .restoring import RestoreFailed, restore_errors
 
 T = TypeVar("T")

@@ -8,7 +8,7 @@ from typing import Any
 from django.conf import settings
 from django.core.files.storage import FileSystemStorage, Storage, storages
 
-from ..common.interruptions import raise_if_interruption
+from ..core.common.interruptions import raise_if_interruption
 
 _GROUP_STORAGE = "django_raftsqlite.storage."
 

@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-from ..common.encryption import NO_KEY, KeyFile, Undecryptable
+from ..core.common.encryption import NO_KEY, KeyFile, Undecryptable
 from .manifest import LARGEST, SUFFIX, Manifest, ManifestError, decode_manifest
 from .ownership import Owner, OwnerDescription
 from .places import BLOCK, Place, digest_of

@@ -14,7 +14,7 @@ from typing import Any
 from django.db import connections
 
 from ..consistency import used_databases
-from ..exceptions import Error
+from ..core.exceptions import Error
 from ..gateway import Gateway
 from ..gateway.connections import has_node, snapshot
 

@@ -17,10 +17,10 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from ..node.api import NodeConfig
-from ..node.registry import open_node
-from ..sqlite.determinism.connections import open_for_inspection
-from ..sqlite.tables import (
+from ..core.node.api import NodeConfig
+from ..core.node.registry import open_node
+from ..core.sqlite.determinism.connections import open_for_inspection
+from ..core.sqlite.tables import (
     LAST_ABORT,
     NO_LINEAGE,
     PREFIX,

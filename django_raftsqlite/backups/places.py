@@ -16,10 +16,10 @@ from typing import IO, Protocol
 
 from django.core.files.storage import InvalidStorageError, Storage, storages
 
-from ..common import files
-from ..common.interruptions import raise_if_interruption
-from ..common.temporary import abandoned, machine_tag, mark_in_use
-from ..node.api import ArchiveStore
+from ..core.common import files
+from ..core.common.interruptions import raise_if_interruption
+from ..core.common.temporary import abandoned, machine_tag, mark_in_use
+from ..core.node.api import ArchiveStore
 from .fitness import why_unfit
 from .object_stores import store_of
 

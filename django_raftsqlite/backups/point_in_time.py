@@ -10,21 +10,21 @@ from pathlib import Path
 
 import apsw
 
-from ..common.encryption import NO_KEY, KeyFile
-from ..node.api import NodeConfig
-from ..node.start.facts import sqlite_build
-from ..sqlite.entry import decode_entry
-from ..sqlite.errors import NodeFault
-from ..sqlite.replay import indexes
-from ..sqlite.replay.aborts import Abort
-from ..sqlite.replay.machine import StateMachine
-from ..sqlite.tables import State
+from ..core.common.encryption import NO_KEY, KeyFile
+from ..core.common.progress import SILENT, Progress
+from ..core.node.api import NodeConfig
+from ..core.node.start.facts import sqlite_build
+from ..core.sqlite.entry import decode_entry
+from ..core.sqlite.errors import NodeFault
+from ..core.sqlite.replay import indexes
+from ..core.sqlite.replay.aborts import Abort
+from ..core.sqlite.replay.machine import StateMachine
+from ..core.sqlite.tables import State
 from .archived_log import End, Log, UnreachableTarget
 from .keeping import DamagedBackup
 from .manifest import Manifest
 from .ownership import Left
 from .places import Place
-from .progress import SILENT, Progress
 from .restoring import fetch_backup
 
 _EPOCH = datetime.fromtimestamp(0, UTC)

@@ -10,19 +10,19 @@ from typing import Any, TypeVar
 
 import apsw
 
-from ..common.encryption import NO_KEY, KeyFile, UnusableKey
-from ..dbapi.errors import borrowed
-from ..exceptions import Error
-from ..node.api import NodeConfig
-from ..node.registry import open_node
-from ..sqlite.file.copying import SPARE_BYTES, Layout, NoSpace, layout_of, need_space
-from ..sqlite.replay.restoring import UnfitFile, prepare
-from ..sqlite.tables import holds_tables
+from ..core.common.encryption import NO_KEY, KeyFile, UnusableKey
+from ..core.common.progress import SILENT, Progress
+from ..core.driver.errors import borrowed
+from ..core.exceptions import Error
+from ..core.node.api import NodeConfig
+from ..core.node.registry import open_node
+from ..core.sqlite.file.copying import SPARE_BYTES, Layout, NoSpace, layout_of, need_space
+from ..core.sqlite.replay.restoring import UnfitFile, prepare
+from ..core.sqlite.tables import holds_tables
 from .archived_log import UnreachableTarget
 from .keeping import NoBackup, fetch
 from .manifest import Manifest
 from .places import Place, PlaceError
-from .progress import SILENT, Progress
 from .taking import scratch_folder, wait_for_archive
 
 T = TypeVar("T")

@@ -13,7 +13,7 @@ from django.db.backends.sqlite3.base import DatabaseWrapper
 from django.db.backends.utils import strip_quotes
 from django.db.models.deletion import get_candidate_relations_to_delete
 
-from ..sqlite.text import quoted
+from ..core.sqlite.text import quoted
 from .stored import insert_sql, select_sql, where_sql
 
 PAST = "raftsqlite-past"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from ..copying.codecs import SEARCH_VECTOR, Codec, Convert, codec_for
-from ..sqlite.text import quoted
+from ..core.sqlite.text import quoted
 
 __all__ = ["SEARCH_VECTOR", "Codec", "Convert", "codec_for", "insert_sql", "select_sql", "where_sql"]
 

@@ -19,29 +19,29 @@ from pathlib import Path
 import apsw
 
 from .. import __version__
-from ..common import files
-from ..common.clock import monotonic
-from ..common.encryption import OPTION, KeyFile, Undecryptable, UnusableKey
-from ..common.temporary import SCRATCH, abandoned, locked_folder, mark_in_use
-from ..exceptions import Error, LeaseTimeout, NotSupportedError, Unavailable
-from ..node.api import NodeConfig
-from ..node.disk_space import MAX_FLOOR_BYTES, SHARE
-from ..node.integrity.suspect import SuspectMarker
-from ..node.log.archive_keys import NOTE, TURNED_OFF, require_plain
-from ..node.registry import open_node
-from ..node.telemetry.measures import LAST_BACKUP
+from ..core.common import files
+from ..core.common.clock import monotonic
+from ..core.common.encryption import OPTION, KeyFile, Undecryptable, UnusableKey
+from ..core.common.progress import SILENT, Progress
+from ..core.common.temporary import SCRATCH, abandoned, locked_folder, mark_in_use
+from ..core.exceptions import Error, LeaseTimeout, NotSupportedError, Unavailable
+from ..core.node.api import NodeConfig
+from ..core.node.disk_space import MAX_FLOOR_BYTES, SHARE
+from ..core.node.integrity.suspect import SuspectMarker
+from ..core.node.log.archive_keys import NOTE, TURNED_OFF, require_plain
+from ..core.node.registry import open_node
+from ..core.node.telemetry.measures import LAST_BACKUP
+from ..core.sqlite import forking
+from ..core.sqlite.determinism.connections import SQLiteConnection
+from ..core.sqlite.determinism.functions import register
+from ..core.sqlite.file.copying import BYTES_AT_ONCE, SPARE_BYTES, NoSpace, copy_database, need_space
+from ..core.sqlite.replay.restoring import UnfitFile, check_restorable
+from ..core.sqlite.tables import Archive, State, load_archive, load_database, load_state
 from ..signals import send_backup_finished
-from ..sqlite import forking
-from ..sqlite.determinism.connections import SQLiteConnection
-from ..sqlite.determinism.functions import register
-from ..sqlite.file.copying import BYTES_AT_ONCE, SPARE_BYTES, NoSpace, copy_database, need_space
-from ..sqlite.replay.restoring import UnfitFile, check_restorable
-from ..sqlite.tables import Archive, State, load_archive, load_database, load_state
 from .keeping import NoBackup, find_backups, name_for, read_manifest
 from .manifest import SUFFIX, Manifest
 from .ownership import OwnerDescription, owner_of
 from .places import BLOCK, OpenStorage, Place, PlaceError, StoragePlace, blocks_of, check_kept, digest_of
-from .progress import SILENT, Progress
 
 logger = logging.getLogger("django_raftsqlite.backups")
 

@@ -19,8 +19,8 @@ from weakref import WeakValueDictionary
 from django.db import OperationalError
 from django.utils.encoding import force_bytes
 
-from .. import exceptions
-from ..common.interruptions import Event
+from ..core import exceptions
+from ..core.common.interruptions import Event
 from ..errors import LockLost
 from ..gateway import uptime
 from ..gateway.connections import django_errors

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from django.core.exceptions import ImproperlyConfigured
 
-from ..common.wording import listed
+from ..core.common.wording import listed
 
 MIB = 1024 * 1024
 MAX_BYTES = 64 * MIB

@@ -9,7 +9,7 @@ from math import inf
 
 from django.db import connections
 
-from ..common.interruptions import Event
+from ..core.common.interruptions import Event
 from ..gateway import Result, uptime
 from ..gateway.batches import require_results
 from .maintenance import Maintenance

@@ -8,10 +8,10 @@ from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 
-from ..common.wording import listed
 from ..configuration import configure
 from ..configuration.purposes import is_routed_to
 from ..consistency import before_read
+from ..core.common.wording import listed
 from ..gateway import Registry, gateway, is_standalone_beside_cluster
 from ..gateway.connections import has_node, in_tests
 from .process import ProcessCache

@@ -13,7 +13,7 @@ from functools import cache
 from importlib import import_module
 from typing import Any, NamedTuple
 
-from ..common.decorators import wrapped
+from ..core.common.decorators import wrapped
 
 SESSIONS = "django.contrib.sessions."
 """The key prefix of Django's own session engines."""

@@ -12,7 +12,7 @@ import apsw
 from django.core.exceptions import ImproperlyConfigured
 
 from ..consistency import AliasUsage
-from ..exceptions import Error, Unavailable
+from ..core.exceptions import Error, Unavailable
 from ..gateway import NEWEST, Freshness, Gateway, Result, from_reader, memory_database, uptime
 from ..gateway.batches import Answer
 from ..gateway.connections import writing_alias

@@ -9,7 +9,7 @@ from weakref import WeakValueDictionary
 
 from django.db import Error, OperationalError, connections
 
-from .. import exceptions
+from ..core import exceptions
 from ..gateway import Gateway
 from ..gateway.connections import has_node, runs_first, runs_last, will_commit
 

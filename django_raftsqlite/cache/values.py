@@ -11,7 +11,7 @@ from typing import Any, Final
 from django.db import OperationalError
 from django.utils.encoding import force_bytes
 
-from ..common.interruptions import raise_if_interruption
+from ..core.common.interruptions import raise_if_interruption
 from .statements import Stored
 
 MISSING: Final = object()

@@ -20,9 +20,9 @@ from channels.layers import BaseChannelLayer
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, OperationalError, connections
 
-from ..common.clock import monotonic
+from ..core.common.clock import monotonic
+from ..core.exceptions import Error
 from ..errors import Unavailable
-from ..exceptions import Error
 from ..gateway import Gateway, gateway
 from ..gateway.batches import STALLED_SECONDS, count_dropped, require_results
 from ..gateway.connections import has_node

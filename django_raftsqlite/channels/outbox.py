@@ -9,9 +9,9 @@ from itertools import count
 from math import inf
 from typing import Any
 
-from ..common.clock import monotonic
-from ..common.interruptions import is_done
-from ..exceptions import Error, Unavailable
+from ..core.common.clock import monotonic
+from ..core.common.interruptions import is_done
+from ..core.exceptions import Error, Unavailable
 from ..gateway import Gateway
 from ..gateway.batches import Asked
 from ..gateway.relay import Relayed

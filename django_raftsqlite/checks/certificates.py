@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 from django.core import checks
 
-from ..common.addresses import split_address
-from ..node.api import NodeConfig
+from ..core.common.addresses import split_address
+from ..core.node.api import NodeConfig
 
 if TYPE_CHECKING:
     from cryptography import x509

@@ -21,7 +21,7 @@ from django.db.models import Field, Index
 from ..assessing import sources
 from ..configuration import Configuration
 from ..configuration.setups import POSTGRESQL_OPTIONS
-from ..sqlite.determinism.stemmer import NO_STEMMER, stemmer_version
+from ..core.sqlite.determinism.stemmer import NO_STEMMER, stemmer_version
 
 _PACKAGE: Final = "django.contrib.postgres."
 _REFUSED: Final = {

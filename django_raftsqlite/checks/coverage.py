@@ -13,8 +13,8 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from ..backups.ownership import owner_of
 from ..configuration import configure
 from ..configuration.purposes import holds_cache, holds_files, only_caches
+from ..core.node.api import NodeConfig
 from ..gateway import is_standalone_beside_cluster
-from ..node.api import NodeConfig
 from ..status import aliases
 
 

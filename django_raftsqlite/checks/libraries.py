@@ -13,8 +13,8 @@ from django.core import checks
 from django.db import connections, router
 
 from .. import dbapi
-from ..common.interruptions import raise_if_interruption
 from ..configuration import Configuration
+from ..core.common.interruptions import raise_if_interruption
 
 _KNOWN_TYPE: Final = re.compile(
     r"(text|varchar|char|character|(small|big)?int(eger|[248])?|real|double|float[48]?|numeric|decimal|bool(ean)?"

@@ -13,8 +13,8 @@ from django.core import checks
 from django.db import connections
 from django.db.migrations.loader import MigrationLoader
 
-from ..common.interruptions import raise_if_interruption
 from ..configuration import Configuration
+from ..core.common.interruptions import raise_if_interruption
 from ..migrating.advice import OPTION
 from ..migrating.skipping import listed
 from ..postgresql.marker import stored_setup

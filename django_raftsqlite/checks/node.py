@@ -13,11 +13,11 @@ from django.core.files.storage import storages
 
 from ..backups.fitness import why_unfit
 from ..backups.places import OpenStorage
-from ..common.encryption import UnusableKey
-from ..exceptions import Error
-from ..node.api import NodeConfig
-from ..node.registry import hosted_status
-from ..node.status_types import NodeStatus
+from ..core.common.encryption import UnusableKey
+from ..core.exceptions import Error
+from ..core.node.api import NodeConfig
+from ..core.node.registry import hosted_status
+from ..core.node.status_types import NodeStatus
 
 CLOCKS_APART_SECONDS = 5.0
 BACKUP_AGE_SECONDS = 7 * 24 * 3600.0

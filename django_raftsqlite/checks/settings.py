@@ -17,21 +17,21 @@ import django
 from django.conf import settings
 from django.core import checks
 
-from ..common.addresses import split_address
-from ..common.disks import HOST_FILE_SYSTEMS, file_system_of
-from ..common.interruptions import raise_if_interruption
-from ..common.unhooked import UnhookedConnection
 from ..configuration import Configuration
 from ..configuration.following import FirstGroup, followed_by
 from ..configuration.given import Problem
-from ..exceptions import OperationalError
-from ..node.api import NodeConfig
-from ..node.start import members_file
-from ..node.start.ownership import find_closed
-from ..sqlite.determinism.capabilities import extensions_of
-from ..sqlite.free_space import temporary_folder, temporary_space_warning
-from ..sqlite.sql.classify import Kind, classify
-from ..sqlite.sql.pragmas import IGNORED
+from ..core.common.addresses import split_address
+from ..core.common.disks import HOST_FILE_SYSTEMS, file_system_of
+from ..core.common.interruptions import raise_if_interruption
+from ..core.common.unhooked import UnhookedConnection
+from ..core.exceptions import OperationalError
+from ..core.node.api import NodeConfig
+from ..core.node.start import members_file
+from ..core.node.start.ownership import find_closed
+from ..core.sqlite.determinism.capabilities import extensions_of
+from ..core.sqlite.free_space import temporary_folder, temporary_space_warning
+from ..core.sqlite.sql.classify import Kind, classify
+from ..core.sqlite.sql.pragmas import IGNORED
 from ..web.access import TOKEN_MINIMUM
 from . import certificates
 

@@ -15,10 +15,10 @@ from typing import Any
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
-from ..common.encryption import NO_KEY
-from ..common.timing import BOOTSTRAP_DELAY_SECONDS
-from ..dbapi.freshness import Freshness
-from ..node.api import NodeConfig
+from ..core.common.encryption import NO_KEY
+from ..core.common.timing import BOOTSTRAP_DELAY_SECONDS
+from ..core.driver.freshness import Freshness
+from ..core.node.api import NodeConfig
 from ..signals import Sender
 from . import sql, values
 from .archive import read_archive, read_backup_key

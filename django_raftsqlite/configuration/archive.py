@@ -11,9 +11,9 @@ from django.conf import settings
 from ..backups.archived_log import unopened_in_archive
 from ..backups.places import OpenStorage
 from ..backups.taking import back_up_after_switch
-from ..common.encryption import NO_KEY, KeyFile
-from ..common.wording import kind, listed, suggest
-from ..node.api import ArchiveConfig
+from ..core.common.encryption import NO_KEY, KeyFile
+from ..core.common.wording import kind, listed, suggest
+from ..core.node.api import ArchiveConfig
 from .given import Given
 
 KEYS = ("storage", "interval", "hold", "key")

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from urllib.parse import parse_qsl, urlsplit
 
-from ..common.addresses import is_loopback, parse_address, split_address, with_port
-from ..common.wording import suggest
+from ..core.common.addresses import is_loopback, parse_address, split_address, with_port
+from ..core.common.wording import suggest
 
 SCHEMES = ("dns://", "dns+srv://")
 SECONDS = 3.0
@@ -72,7 +72,7 @@ class Services:
 
 @dataclass(frozen=True, slots=True)
 class Discovery:
-    """A :class:`~django_raftsqlite.node.api.Discovery`: ``find`` looks up ``url``.
+    """A :class:`~django_raftsqlite.core.node.api.Discovery`: ``find`` looks up ``url``.
 
     ``local``: there is no TLS, so only this machine's addresses are used.
     """

@@ -16,7 +16,7 @@ from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 
-from ..common.wording import kind, suggest
+from ..core.common.wording import kind, suggest
 
 _SETTINGS = frozenset(
     {"NAME", "OPTIONS", "TEST", "ATOMIC_REQUESTS", "AUTOCOMMIT", "CONN_MAX_AGE", "CONN_HEALTH_CHECKS", "TIME_ZONE"}

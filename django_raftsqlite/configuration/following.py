@@ -16,12 +16,12 @@ from typing import Any
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
-from ..common.addresses import split_address
-from ..common.encryption import NO_KEY, KeyFile
-from ..common.wording import listed
-from ..node.api import Named, NodeConfig
-from ..node.registry import hosted_status, open_node
-from ..node.status_types import NodeStatus
+from ..core.common.addresses import split_address
+from ..core.common.encryption import NO_KEY, KeyFile
+from ..core.common.wording import listed
+from ..core.node.api import Named, NodeConfig
+from ..core.node.registry import hosted_status, open_node
+from ..core.node.status_types import NodeStatus
 from .archive import read_backup_key
 from .environment import merge_environment
 from .given import Given

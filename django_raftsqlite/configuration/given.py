@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from ..common.wording import suggest
+from ..core.common.wording import suggest
 
 T = TypeVar("T", bound=str)
 

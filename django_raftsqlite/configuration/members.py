@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ..common.addresses import parse_address
-from ..common.wording import kind
+from ..core.common.addresses import parse_address
+from ..core.common.wording import kind
 from .discovery import Discovery, Misspelt, is_url
 from .discovery import parse as parse_discovery
 from .given import Given

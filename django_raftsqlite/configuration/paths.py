@@ -8,11 +8,11 @@ import stat
 from functools import lru_cache
 from pathlib import Path
 
-from ..common.disks import NETWORK_FILE_SYSTEMS, file_system_of
-from ..common.files import real_path
-from ..common.interruptions import raise_if_interruption
-from ..common.wording import kind
-from ..node.start.ownership import find_inaccessible_folder
+from ..core.common.disks import NETWORK_FILE_SYSTEMS, file_system_of
+from ..core.common.files import real_path
+from ..core.common.interruptions import raise_if_interruption
+from ..core.common.wording import kind
+from ..core.node.start.ownership import find_inaccessible_folder
 from .given import Given
 from .values import DEFAULTS
 

@@ -12,11 +12,11 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from ..common import files
-from ..common.addresses import is_loopback, parse_address
-from ..common.interruptions import raise_if_interruption
-from ..common.wording import kind, suggest
-from ..node.api import TLSFiles
+from ..core.common import files
+from ..core.common.addresses import is_loopback, parse_address
+from ..core.common.interruptions import raise_if_interruption
+from ..core.common.wording import kind, suggest
+from ..core.node.api import TLSFiles
 from .given import Given
 
 SECRET_MINIMUM = 16

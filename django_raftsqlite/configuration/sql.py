@@ -8,12 +8,12 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.sqlite3._functions import register  # type: ignore[import-untyped]
 from django.utils.module_loading import import_string
 
-from ..common.removed import INSTEAD_OF_REQUEST, instead_of_concurrent
-from ..common.wording import kind, listed
-from ..dbapi.freshness import LEVELS, Level
+from ..core.common.removed import INSTEAD_OF_REQUEST, instead_of_concurrent
+from ..core.common.wording import kind, listed
+from ..core.driver.freshness import LEVELS, Level
+from ..core.sqlite.determinism.functions import FunctionRegistry, Registrar
 from ..postgresql import functions as postgresql_functions
 from ..postgresql.functions import everyday
-from ..sqlite.determinism.functions import FunctionRegistry, Registrar
 from .given import Given
 
 TRANSACTION_MODES = ("DEFERRED", "IMMEDIATE", "EXCLUSIVE")

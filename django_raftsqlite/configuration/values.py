@@ -6,7 +6,7 @@ import sys
 from dataclasses import fields
 from typing import Any, Literal, TypeVar
 
-from ..node.api import NodeConfig
+from ..core.node.api import NodeConfig
 from .given import Given
 
 N = TypeVar("N", int, float)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ..backups.progress import Progress
-from ..sqlite.text import quoted
+from ..core.common.progress import Progress
+from ..core.sqlite.text import quoted
 from .engines import CopyFailed, Engine
 from .plan import Plan
 from .tables import Table

@@ -17,10 +17,10 @@ import apsw
 from django.db import IntegrityError
 
 from ..backups.stored import insert_sql, select_sql
-from ..common.clock import monotonic
-from ..sqlite.service_tables import DERIVED, INVERTED
-from ..sqlite.tables import PREFIX
-from ..sqlite.text import quoted
+from ..core.common.clock import monotonic
+from ..core.sqlite.service_tables import DERIVED, INVERTED
+from ..core.sqlite.tables import PREFIX
+from ..core.sqlite.text import quoted
 from .codecs import Codec, Convert
 
 Rows = list[tuple[Any, ...]]

@@ -7,8 +7,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from ..exceptions import DataError
-from ..sqlite.text import quoted
+from ..core.exceptions import DataError
+from ..core.sqlite.text import quoted
 from .codecs import Codec, Convert
 from .engines import CopyFailed, Engine, Rows
 

@@ -13,20 +13,20 @@ Services use only the core's types and constants exported here. This internal pa
 - ``files.py``: access to a node's database file from a helper process.
 """
 
-from ..dbapi.connection import Connection
-from ..dbapi.errors import from_reader
-from ..dbapi.freshness import LOCAL, Freshness, SeenState
-from ..node.api import Ended, NodeConfig
-from ..node.registry import close_nodes
-from ..node.status_types import NodeStatus
-from ..node.telemetry.clocks import uptime
-from ..node.telemetry.releases import installed_release, is_outdated
-from ..sqlite.determinism.connections import SQLiteConnection
-from ..sqlite.entry import Counts, Fence, Result, Row, SQLiteValue
-from ..sqlite.replay.locks import MAX_LEASE_MS, MAX_NAME_LENGTH
-from ..sqlite.sql.classify import may_count
-from ..sqlite.tables import PREFIX
-from ..sqlite.text import traits
+from ..core.driver.connection import Connection
+from ..core.driver.errors import from_reader
+from ..core.driver.freshness import LOCAL, Freshness, SeenState
+from ..core.node.api import Ended, NodeConfig
+from ..core.node.registry import close_nodes
+from ..core.node.status_types import NodeStatus
+from ..core.node.telemetry.clocks import uptime
+from ..core.node.telemetry.releases import installed_release, is_outdated
+from ..core.sqlite.determinism.connections import SQLiteConnection
+from ..core.sqlite.entry import Counts, Fence, Result, Row, SQLiteValue
+from ..core.sqlite.replay.locks import MAX_LEASE_MS, MAX_NAME_LENGTH
+from ..core.sqlite.sql.classify import may_count
+from ..core.sqlite.tables import PREFIX
+from ..core.sqlite.text import traits
 from .access import NEWEST, Gateway, Position, Registry, gateway, is_standalone_beside_cluster
 from .files import DatabaseFile
 from .tables import ENTRY_TIME, OwnTable, memory_database

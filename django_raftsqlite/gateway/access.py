@@ -13,26 +13,26 @@ from typing import Any, Generic, NamedTuple, TypeVar
 import apsw
 from django.db import DEFAULT_DB_ALIAS, connections
 
-from ..common.interruptions import Event
-from ..common.protocols import GROUPS_SINCE
 from ..configuration import TEST, configure
 from ..configuration.following import followed_by
-from ..dbapi.connection import Connection
-from ..dbapi.counting import OMITS_ROWS
-from ..dbapi.errors import borrowed, from_reader
-from ..dbapi.freshness import Freshness, ensure
-from ..dbapi.reading import Readers
-from ..exceptions import Error, Unavailable
-from ..node import fences
-from ..node.api import NodeConfig
-from ..node.process import ProcessNode
-from ..node.registry import find_node, open_node
-from ..node.start.members_file import is_alone
-from ..node.status_types import NodeStatus
-from ..sqlite import forking
-from ..sqlite.determinism.connections import SQLiteConnection
-from ..sqlite.file.copying import copy_database
-from ..sqlite.tables import load_state, read_base, read_protocol
+from ..core.common.interruptions import Event
+from ..core.common.protocols import GROUPS_SINCE
+from ..core.driver.connection import Connection
+from ..core.driver.counting import OMITS_ROWS
+from ..core.driver.errors import borrowed, from_reader
+from ..core.driver.freshness import Freshness, ensure
+from ..core.driver.reading import Readers
+from ..core.exceptions import Error, Unavailable
+from ..core.node import fences
+from ..core.node.api import NodeConfig
+from ..core.node.process import ProcessNode
+from ..core.node.registry import find_node, open_node
+from ..core.node.start.members_file import is_alone
+from ..core.node.status_types import NodeStatus
+from ..core.sqlite import forking
+from ..core.sqlite.determinism.connections import SQLiteConnection
+from ..core.sqlite.file.copying import copy_database
+from ..core.sqlite.tables import load_state, read_base, read_protocol
 from . import batches, locks
 from .connections import connected, has_node, in_tests, require_node
 from .files import DatabaseFile

@@ -16,13 +16,13 @@ from itertools import islice
 from multiprocessing.util import Finalize
 from typing import Any, NamedTuple, Protocol, cast
 
-from ..common.clock import monotonic
-from ..common.interruptions import Condition, Event, Future, is_done, raise_if_interruption
-from ..common.shortages import outlives_shortages, start_thread
-from ..dbapi import reading
-from ..dbapi.connection import Connection
-from ..dbapi.errors import from_statement
-from ..exceptions import (
+from ..core.common.clock import monotonic
+from ..core.common.interruptions import Condition, Event, Future, is_done, raise_if_interruption
+from ..core.common.shortages import outlives_shortages, start_thread
+from ..core.driver import reading
+from ..core.driver.connection import Connection
+from ..core.driver.errors import from_statement
+from ..core.exceptions import (
     CommitOutcomeUnknown,
     Error,
     HostLost,
@@ -33,13 +33,13 @@ from ..exceptions import (
     Unavailable,
     WriteAborted,
 )
-from ..node.api import LeaseLost, NeedsDryRun, Node
-from ..node.messages.locks import Access
-from ..node.registry import open_node
-from ..sqlite.entry import Column, Counts, Fence, Result, Statement
-from ..sqlite.errors import StatementError
-from ..sqlite.sql.direct_writes import Schema
-from ..sqlite.text import CONTROL, traits
+from ..core.node.api import LeaseLost, NeedsDryRun, Node
+from ..core.node.messages.locks import Access
+from ..core.node.registry import open_node
+from ..core.sqlite.entry import Column, Counts, Fence, Result, Statement
+from ..core.sqlite.errors import StatementError
+from ..core.sqlite.sql.direct_writes import Schema
+from ..core.sqlite.text import CONTROL, traits
 
 logger = logging.getLogger("django_raftsqlite.batches")
 

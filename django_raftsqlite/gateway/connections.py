@@ -12,10 +12,11 @@ from typing import Any, TypeVar
 
 from django.db import connections
 
-from .. import dbapi, exceptions
+from .. import dbapi
+from ..core import exceptions
+from ..core.sqlite import forking
+from ..core.sqlite.entry import Base
 from ..errors import ErrorWrapper
-from ..sqlite import forking
-from ..sqlite.entry import Base
 from .locks import Held
 
 Hook = TypeVar("Hook", bound=Callable[..., None])

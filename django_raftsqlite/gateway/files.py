@@ -8,11 +8,11 @@ from typing import NamedTuple
 
 import apsw
 
-from ..sqlite import forking
-from ..sqlite.determinism.connections import SQLiteConnection, open_reader
-from ..sqlite.determinism.functions import Registrar, register
-from ..sqlite.file.overlay import open_overlay
-from ..sqlite.free_space import best_place
+from ..core.sqlite import forking
+from ..core.sqlite.determinism.connections import SQLiteConnection, open_reader
+from ..core.sqlite.determinism.functions import Registrar, register
+from ..core.sqlite.file.overlay import open_overlay
+from ..core.sqlite.free_space import best_place
 
 
 class DatabaseFile(NamedTuple):

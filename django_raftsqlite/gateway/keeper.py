@@ -11,12 +11,12 @@ import struct
 import subprocess
 import sys
 
-from ..common.clock import boottime
-from ..common.processes import is_suspended
-from ..exceptions import Error
-from ..node.api import NodeConfig
-from ..node.registry import open_node
-from ..sqlite.errors import StatementError
+from ..core.common.clock import boottime
+from ..core.common.processes import is_suspended
+from ..core.exceptions import Error
+from ..core.node.api import NodeConfig
+from ..core.node.registry import open_node
+from ..core.sqlite.errors import StatementError
 from .locks import RENEWALS, Held, renewal_timeout
 
 LATE = 1.25 / RENEWALS

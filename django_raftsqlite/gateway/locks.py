@@ -14,15 +14,15 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import NoReturn
 
-from ..common.clock import boottime, monotonic
-from ..common.interruptions import Event
-from ..common.shortages import outlives_shortages, start_thread
-from ..dbapi.errors import borrowed, from_statement
-from ..exceptions import CommitOutcomeUnknown, Error, LeaseTimeout, LockLost, LockTimeout, Unavailable
-from ..node.api import Node
-from ..sqlite.entry import Fence
-from ..sqlite.errors import StatementError
-from ..sqlite.replay.locks import (
+from ..core.common.clock import boottime, monotonic
+from ..core.common.interruptions import Event
+from ..core.common.shortages import outlives_shortages, start_thread
+from ..core.driver.errors import borrowed, from_statement
+from ..core.exceptions import CommitOutcomeUnknown, Error, LeaseTimeout, LockLost, LockTimeout, Unavailable
+from ..core.node.api import Node
+from ..core.sqlite.entry import Fence
+from ..core.sqlite.errors import StatementError
+from ..core.sqlite.replay.locks import (
     MAX_NAME_LENGTH,
     OVERDUE_SHARE,
     Claim,

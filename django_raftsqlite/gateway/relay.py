@@ -16,16 +16,16 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import NamedTuple
 
-from ..common.clock import monotonic
-from ..common.interruptions import Future
-from ..common.shortages import outlives_shortages
-from ..exceptions import Error, HostLost, IntegrityError, Unavailable
-from ..node.api import Backend, NodeConfig
-from ..node.attach.client import AttachedNode
-from ..node.attach.server import SERVICE_VERBS
-from ..node.backends import RETRY_SECONDS
-from ..node.process import ProcessNode
-from ..node.registry import find_node
+from ..core.common.clock import monotonic
+from ..core.common.interruptions import Future
+from ..core.common.shortages import outlives_shortages
+from ..core.exceptions import Error, HostLost, IntegrityError, Unavailable
+from ..core.node.api import Backend, NodeConfig
+from ..core.node.attach.client import AttachedNode
+from ..core.node.attach.server import SERVICE_VERBS
+from ..core.node.backends import RETRY_SECONDS
+from ..core.node.process import ProcessNode
+from ..core.node.registry import find_node
 from .batches import OUTAGES, Answer, Asked, count_dropped, sender
 
 logger = logging.getLogger("django_raftsqlite.batches")

@@ -6,13 +6,13 @@ from collections.abc import Mapping
 from contextlib import closing
 from typing import Any
 
-from ..dbapi.connection import Connection
-from ..dbapi.serializable import SerializableTransaction
-from ..dbapi.transaction import Transaction
-from ..exceptions import TransactionConflict
-from ..sqlite.entry import NewIds
-from ..sqlite.replay.write_sets import reservation
-from ..sqlite.text import quoted, tokens, traits
+from ..core.driver.connection import Connection
+from ..core.driver.serializable import SerializableTransaction
+from ..core.driver.transaction import Transaction
+from ..core.exceptions import TransactionConflict
+from ..core.sqlite.entry import NewIds
+from ..core.sqlite.replay.write_sets import reservation
+from ..core.sqlite.text import quoted, tokens, traits
 
 
 class RetriedIds:

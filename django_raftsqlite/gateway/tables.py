@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ..common.unhooked import UnhookedConnection
+from ..core.common.unhooked import UnhookedConnection
 
 ENTRY_TIME = "(SELECT time FROM _raftsqlite_state)"
 """An SQL expression for reads: the log time, in milliseconds, of the newest entry that the read sees."""

@@ -9,9 +9,9 @@ from contextlib import contextmanager
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
-from ..common.interruptions import Event
-from ..common.shortages import outlives_shortages
-from ..exceptions import Error
+from ..core.common.interruptions import Event
+from ..core.common.shortages import outlives_shortages
+from ..core.exceptions import Error
 from ..gateway import Gateway, NodeConfig, OwnTable
 from ..gateway.batches import require_results
 

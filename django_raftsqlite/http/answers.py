@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 from mmap import MAP_PRIVATE, mmap
 from typing import Any, NamedTuple
 
-from ..exceptions import (
+from ..core.exceptions import (
     CommitOutcomeUnknown,
     DataError,
     Error,

@@ -21,11 +21,11 @@ from django.http.response import HttpResponseBase
 
 from ..backups.restoring import RestoreFailed
 from ..backups.taking import BackupFailed
-from ..common.clock import monotonic
-from ..common.interruptions import InternalTimeoutError, raise_if_interruption
-from ..exceptions import CommitOutcomeUnknown, OperationalError, Unavailable
+from ..core.common.clock import monotonic
+from ..core.common.interruptions import InternalTimeoutError, raise_if_interruption
+from ..core.exceptions import CommitOutcomeUnknown, OperationalError, Unavailable
+from ..core.sqlite.file.copying import NoSpace
 from ..gateway import Gateway, NodeConfig
-from ..sqlite.file.copying import NoSpace
 from .addresses import Advertised, urls_of
 from .answers import OUTAGES, StatementOutcome, encode, encode_in_pieces, explain, logged, result_of
 from .bodies import Body, read_body, read_rest

@@ -8,7 +8,7 @@ from typing import Protocol
 
 from django.http import HttpRequest
 
-from ..common.interruptions import raise_if_interruption
+from ..core.common.interruptions import raise_if_interruption
 from .limits import MIB, MOST_BODY
 from .parsing import BadRequest
 

@@ -8,8 +8,8 @@ from typing import Any
 
 import apsw
 
+from ..core.sqlite.text import quoted, tokens, without_comments
 from ..gateway import SQLiteConnection
-from ..sqlite.text import quoted, tokens, without_comments
 from .limits import Refused
 from .statements import OURS
 

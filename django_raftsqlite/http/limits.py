@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import apsw
 
-from ..exceptions import Unavailable
+from ..core.exceptions import Unavailable
 
 MIB = 1024 * 1024
 

@@ -10,8 +10,8 @@ from typing import Any
 import apsw
 
 from .. import __version__
-from ..common.clock import monotonic
-from ..exceptions import Error
+from ..core.common.clock import monotonic
+from ..core.exceptions import Error
 from ..gateway import Gateway, NodeStatus
 from ..status import Demands, obstacles, votes
 

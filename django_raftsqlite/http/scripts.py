@@ -14,9 +14,9 @@ from typing import NamedTuple
 import apsw
 
 from ..backups.taking import scratch_folder
-from ..common.files import text_of
+from ..core.common.files import text_of
+from ..core.sqlite.text import statements, tokens, traits
 from ..gateway import DatabaseFile, Gateway, from_reader
-from ..sqlite.text import statements, tokens, traits
 from .dumps import dump
 from .limits import MAX_READ_SECONDS, MOST_BODY, Refused
 from .parsing import BadRequest, ClientStatement, checked

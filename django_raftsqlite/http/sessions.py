@@ -8,7 +8,7 @@ from django.http import HttpRequest
 from django.http.response import HttpResponseBase
 
 from .. import tokens
-from ..exceptions import Error, Unavailable
+from ..core.exceptions import Error, Unavailable
 from ..gateway import Freshness, Gateway, NodeConfig, SeenState
 from ..middleware import SessionConsistencyMiddleware
 from .parsing import BadRequest, Options

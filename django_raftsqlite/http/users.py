@@ -22,8 +22,8 @@ from django.conf import settings
 from django.contrib.auth.hashers import BCryptPasswordHasher, check_password, identify_hasher
 from django.http.request import HttpRequest, split_domain_port, validate_host
 
-from ..common.clock import monotonic
-from ..common.interruptions import Event, Semaphore, try_acquire
+from ..core.common.clock import monotonic
+from ..core.common.interruptions import Event, Semaphore, try_acquire
 
 logger = logging.getLogger("django_raftsqlite.http")
 

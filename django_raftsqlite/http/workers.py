@@ -30,9 +30,9 @@ from django.conf import settings
 from django.core.exceptions import AppRegistryNotReady
 from django.utils.module_loading import import_string
 
-from ..common.interruptions import Semaphore, try_acquire
-from ..common.memory import trim_heap
-from ..common.processes import interpreter
+from ..core.common.interruptions import Semaphore, try_acquire
+from ..core.common.memory import trim_heap
+from ..core.common.processes import interpreter
 from ..gateway import DatabaseFile, Gateway
 from .limits import (
     MAX_WAIT_SECONDS,

@@ -16,8 +16,8 @@ from types import FrameType
 
 from django.core.management.base import CommandError
 
-from django_raftsqlite.common.clock import boottime, monotonic
-from django_raftsqlite.exceptions import Error, LockTimeout, NotSupportedError
+from django_raftsqlite.core.common.clock import boottime, monotonic
+from django_raftsqlite.core.exceptions import Error, LockTimeout, NotSupportedError
 from django_raftsqlite.gateway import Gateway
 from django_raftsqlite.gateway.locks import RENEWALS, Held
 

@@ -8,8 +8,8 @@ import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from ..common.clock import monotonic
-from ..common.files import create
+from ..core.common.clock import monotonic
+from ..core.common.files import create
 from ..gateway import NodeConfig
 
 _TIME = struct.Struct("d")

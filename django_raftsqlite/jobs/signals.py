@@ -9,7 +9,7 @@ import threading
 import time
 from types import FrameType
 
-from ..common.shortages import outlives_shortages
+from ..core.common.shortages import outlives_shortages
 from ..management.processes.service import StopSignals
 
 STOPPING = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)

@@ -24,9 +24,9 @@ from django.db.models import Q
 from django.db.transaction import TransactionManagementError
 from django.utils import timezone
 
-from ..common import logs
-from ..common.clock import monotonic
 from ..consistency import reads
+from ..core.common import logs
+from ..core.common.clock import monotonic
 from ..errors import LockLost, TransactionConflict, WriteAborted
 from ..gateway import NodeConfig, close_nodes, gateway, installed_release, is_outdated
 from ..gateway.connections import in_own_transaction, serializable

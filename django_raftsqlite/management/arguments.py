@@ -8,7 +8,7 @@ from typing import TypeAlias
 from django.core.management.base import CommandError
 from django.db import DEFAULT_DB_ALIAS
 
-from ..common.addresses import parse_address
+from ..core.common.addresses import parse_address
 
 Verbs: TypeAlias = "_SubParsersAction[ArgumentParser]"
 """What ``add_subparsers()`` returns."""

@@ -12,16 +12,16 @@ from typing import Any
 from django.core.management.base import BaseCommand, CommandError
 from django.db import connections
 
-from ..common.properties import cached_property
 from ..configuration import Configuration, configure
 from ..configuration.following import with_followers
 from ..configuration.setups import with_setups
-from ..exceptions import OperationalError
-from ..node.api import NodeConfig
-from ..node.attach.client import AttachedNode
-from ..node.registry import attach_node
-from ..node.start.members_file import is_alone
-from ..node.status_types import NodeStatus
+from ..core.common.properties import cached_property
+from ..core.exceptions import OperationalError
+from ..core.node.api import NodeConfig
+from ..core.node.attach.client import AttachedNode
+from ..core.node.registry import attach_node
+from ..core.node.start.members_file import is_alone
+from ..core.node.status_types import NodeStatus
 from ..status import aliases
 from .processes.service import notify
 

@@ -9,7 +9,7 @@ import apsw
 from django.core.management.base import CommandError
 from django.db import Error
 
-from ..sqlite.determinism.connections import open_reader
+from ..core.sqlite.determinism.connections import open_reader
 from ..statistics import analyze, outdated_tables
 from ..verdict import Finding
 from .context import Context

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import TypedDict
 
-from ..common.wording import catching_up, known, left_archive, seconds
-from ..node.status_types import (
+from ..core.common.wording import catching_up, known, left_archive, seconds
+from ..core.node.status_types import (
     ArchiveStatus,
     BackupStatus,
     HostStatus,

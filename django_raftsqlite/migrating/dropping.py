@@ -8,8 +8,8 @@ from typing import Any
 
 from django.db import NotSupportedError, OperationalError
 
-from ..sqlite.sql.create_table import Clause
-from ..sqlite.text import folded, quoted, tokens, without_comments
+from ..core.sqlite.sql.create_table import Clause
+from ..core.sqlite.text import folded, quoted, tokens, without_comments
 from .advice import is_refusal, warn_of_drop
 from .rebuild import rebuild_script
 from .stored import Part, Table, needing, read_table, savepoint, views_of

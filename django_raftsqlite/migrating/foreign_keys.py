@@ -8,10 +8,10 @@ from itertools import islice
 from traceback import extract_stack
 from typing import Any
 
+from ..core.driver.errors import borrowed
+from ..core.sqlite.service_tables import DERIVED, NOT_DERIVED
+from ..core.sqlite.text import DML, Token, folded, outer_tokens, quoted, target_table, tokens, traits
 from ..dbapi import Connection
-from ..dbapi.errors import borrowed
-from ..sqlite.service_tables import DERIVED, NOT_DERIVED
-from ..sqlite.text import DML, Token, folded, outer_tokens, quoted, target_table, tokens, traits
 from .stored import savepoint
 
 _REFERENCES = """

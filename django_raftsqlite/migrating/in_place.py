@@ -16,8 +16,8 @@ from django.db.backends.utils import strip_quotes
 from django.db.migrations import AddField
 from django.db.models import CheckConstraint, Value
 
-from ..sqlite.service_tables import COMPANION, DERIVED
-from ..sqlite.text import tokens
+from ..core.sqlite.service_tables import COMPANION, DERIVED
+from ..core.sqlite.text import tokens
 from .advice import callers
 from .declarations import without_stale
 from .stored import read_table

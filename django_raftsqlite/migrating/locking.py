@@ -19,9 +19,9 @@ from django.core.management.commands.migrate import Command
 from django.db import DEFAULT_DB_ALIAS, NotSupportedError, OperationalError, connections, transaction
 from django.db.migrations.executor import MigrationExecutor
 
-from ..common.clock import monotonic
 from ..configuration import TEST
 from ..consistency import reads
+from ..core.common.clock import monotonic
 from ..errors import CommitOutcomeUnknown, HostLost, LeaseTimeout, LockTimeout, Unavailable
 from ..gateway import gateway
 from ..gateway.connections import fenced, has_node

@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 from django.db import NotSupportedError
 from django.db.backends.utils import strip_quotes
 
-from ..sqlite.sql.create_table import ColumnClauses, columns_of
-from ..sqlite.text import folded, has_keyword, names, quoted, tokens
+from ..core.sqlite.sql.create_table import ColumnClauses, columns_of
+from ..core.sqlite.text import folded, has_keyword, names, quoted, tokens
 from .dropping import BY_DJANGO
 from .rebuild import COPY_PREFIX, Participant
 from .stored import read_table, views_of

@@ -11,8 +11,8 @@ from django.db import NotSupportedError
 from django.db.backends.sqlite3.schema import DatabaseSchemaEditor as DjangoEditor
 from django.db.backends.utils import strip_quotes
 
-from ..sqlite.sql.create_table import Clause, clauses_of, joined, split, written_columns
-from ..sqlite.text import has_keyword, quoted
+from ..core.sqlite.sql.create_table import Clause, clauses_of, joined, split, written_columns
+from ..core.sqlite.text import has_keyword, quoted
 from .declarations import without_stale
 from .stored import Table, views_of
 

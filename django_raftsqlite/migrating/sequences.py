@@ -14,7 +14,7 @@ from typing import Any
 
 from django.db import OperationalError
 
-from ..sqlite.text import folded, without_comments
+from ..core.sqlite.text import folded, without_comments
 from .advice import is_refusal
 
 _NAME = r'(?:public\.)?"?([\w$]+)"?'

@@ -16,7 +16,7 @@ from django.db import Error
 from django.db.migrations import Migration
 from django.db.models.query import RawModelIterable
 
-from ..sqlite.text import is_blank, outer_tokens, quoted, shortened, tokens, traits, without_comments
+from ..core.sqlite.text import is_blank, outer_tokens, quoted, shortened, tokens, traits, without_comments
 from .advice import OPTION, callers, inform, is_foreign, migration_in, warn
 
 _KINDS = {

@@ -8,9 +8,9 @@ from typing import Any, NamedTuple
 
 from django.db import transaction
 
-from ..sqlite.service_tables import CHANGES, PREFIX
-from ..sqlite.sql.create_table import Clause, clauses_of, split
-from ..sqlite.text import folded, names, quoted
+from ..core.sqlite.service_tables import CHANGES, PREFIX
+from ..core.sqlite.sql.create_table import Clause, clauses_of, split
+from ..core.sqlite.text import folded, names, quoted
 
 _TABLE = """
 SELECT name, sql FROM sqlite_schema

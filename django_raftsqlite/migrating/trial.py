@@ -20,13 +20,13 @@ from django.db import InterfaceError, connections
 from django.db.migrations.recorder import MigrationRecorder
 from django.test.utils import override_settings
 
-from ..common.interruptions import raise_if_interruption
 from ..configuration import TEST
 from ..configuration.environment import MERGED
 from ..configuration.following import ENGINE
 from ..configuration.setups import POSTGRESQL_OPTIONS
 from ..consistency import used_databases
-from ..node.registry import close_node
+from ..core.common.interruptions import raise_if_interruption
+from ..core.node.registry import close_node
 from .advice import OPTION, announcer, file_of
 from .comparing.database import compare
 from .skipping import Skipped, listed, trial_log

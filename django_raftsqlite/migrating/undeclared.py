@@ -14,8 +14,8 @@ from typing import Any
 from django.db import ProgrammingError
 from django.db.backends.utils import strip_quotes
 
-from ..sqlite.sql.create_table import Clause
-from ..sqlite.text import folded, has_keyword, located_tokens, names, quoted, tokens, traits, without_comments
+from ..core.sqlite.sql.create_table import Clause
+from ..core.sqlite.text import folded, has_keyword, located_tokens, names, quoted, tokens, traits, without_comments
 from .advice import inform, warn_of_drop
 from .comparing.rules import spaced
 from .dropping import BY_DJANGO, drop_computed_from, drop_parts, needs

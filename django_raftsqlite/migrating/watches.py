@@ -16,11 +16,11 @@ import apsw
 from django.db import NotSupportedError, ProgrammingError
 from django.db.backends.utils import strip_quotes
 
-from ..common.protocols import CHANGE_FEED_SINCE, COMPARING_WATCHES_SINCE
-from ..exceptions import Error
+from ..core.common.protocols import CHANGE_FEED_SINCE, COMPARING_WATCHES_SINCE
+from ..core.exceptions import Error
+from ..core.sqlite import service_tables
+from ..core.sqlite.text import folded, has_keyword, names, quoted, traits
 from ..gateway import NodeStatus, gateway
-from ..sqlite import service_tables
-from ..sqlite.text import folded, has_keyword, names, quoted, traits
 from .rebuild import Participant
 
 MOST_KEPT = 100_000

@@ -19,10 +19,10 @@ import apsw
 from django.db import OperationalError
 
 from ..configuration import TEST
-from ..exceptions import Error
+from ..core.exceptions import Error
+from ..core.sqlite.service_tables import PREFIX
+from ..core.sqlite.text import QUERIES, folded, names, tokens, traits
 from ..gateway import gateway
-from ..sqlite.service_tables import PREFIX
-from ..sqlite.text import QUERIES, folded, names, tokens, traits
 from .marker import IS_PROJECTS, MARK, SETUP, SWITCHING, look_up, stored_setup
 
 _WRITES = (QUERIES - {"SELECT", "VALUES"}) | {"CREATE", "ALTER", "DROP"}

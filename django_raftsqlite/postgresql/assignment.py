@@ -17,7 +17,7 @@ from django.db.models.expressions import DatabaseDefault
 from django.db.models.sql import InsertQuery, UpdateQuery
 from django.utils.dateparse import parse_duration
 
-from .. import exceptions
+from ..core import exceptions
 from .containers import is_array, is_container, stored
 from .expressions import casts, containers, decimals, quick_decimals, search, types, wide_decimals
 from .expressions.rewriting import may_rewrite

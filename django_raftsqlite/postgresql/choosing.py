@@ -19,11 +19,11 @@ from django.db.models import Max, Min
 from django.db.models.lookups import IStartsWith
 from django.db.models.sql.compiler import SQLCompiler
 
-from ..common.interruptions import clear_frames, is_interruption
-from ..common.properties import cached_property
-from ..exceptions import Error
+from ..core.common.interruptions import clear_frames, is_interruption
+from ..core.common.properties import cached_property
+from ..core.exceptions import Error
+from ..core.sqlite.text import quoted
 from ..gateway import Gateway, SQLiteConnection
-from ..sqlite.text import quoted
 from .expressions.rewriting import walk
 from .probing import Trial
 from .shortcuts import Shortcut

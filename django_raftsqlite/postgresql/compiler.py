@@ -14,7 +14,7 @@ from django.db.models.sql import compiler as django_compiler
 from django.db.models.sql.where import WhereNode
 
 from .. import compiler as plain_compiler
-from ..common.properties import cached_property
+from ..core.common.properties import cached_property
 from . import distinct
 from .assignment import assigned, bound
 from .collation.queries import SortingByKeys

@@ -15,7 +15,7 @@ from django.db.models import DurationField, Field, JSONField, Value
 from django.db.models.expressions import Col
 from django.db.models.functions import Coalesce
 
-from .. import exceptions
+from ..core import exceptions
 from .expressions.calls import djangos_field
 from .expressions.memo import memoized
 from .expressions.types import (

@@ -10,7 +10,7 @@ from django.db.models.constants import LOOKUP_SEP
 from django.db.models.expressions import Col
 from django.db.models.sql.where import ExtraWhere, WhereNode
 
-from ..sqlite.text import has_keyword
+from ..core.sqlite.text import has_keyword
 from .collation.expressions import sort_key
 from .expressions.by_value import sortable
 from .expressions.sql import fill, is_condition, joined, ordinary, replaced

@@ -11,7 +11,7 @@ from django.db.models.expressions import Col, ColPairs, CombinedExpression, Ref
 from django.db.models.sql.datastructures import Join
 from django.db.models.sql.where import WhereNode
 
-from ..sqlite.text import has_keyword
+from ..core.sqlite.text import has_keyword
 from .expressions.sql import fill
 from .expressions.types import type_of
 from .index_terms import is_column, lead_an_index

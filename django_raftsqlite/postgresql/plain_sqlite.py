@@ -18,10 +18,10 @@ from typing import NamedTuple
 
 from django.db.backends.sqlite3._functions import register  # type: ignore[import-untyped]
 
-from ..sqlite.errors import POSTGRESQL_PREFIXES
-from ..sqlite.service_tables import COMPANION
-from ..sqlite.sql.create_table import clauses_of, columns_of
-from ..sqlite.text import folded, quoted, tokens
+from ..core.sqlite.errors import POSTGRESQL_PREFIXES
+from ..core.sqlite.service_tables import COMPANION
+from ..core.sqlite.sql.create_table import clauses_of, columns_of
+from ..core.sqlite.text import folded, quoted, tokens
 
 SCHEMA = """
 SELECT type, name, sql FROM sqlite_schema WHERE sql NOT NULL AND name NOT GLOB 'sqlite_*'

@@ -15,11 +15,11 @@ import apsw
 from django.core.exceptions import EmptyResultSet, FullResultSet
 from django.db.models.sql.where import WhereNode
 
-from ..common.interruptions import raise_if_interruption
-from ..common.properties import cached_property
-from ..dbapi.types import adapt
+from ..core.common.interruptions import raise_if_interruption
+from ..core.common.properties import cached_property
+from ..core.driver.types import adapt
+from ..core.sqlite.text import has_keyword, outer_tokens
 from ..gateway import SQLiteConnection
-from ..sqlite.text import has_keyword, outer_tokens
 from .assignment import bound
 from .expressions.calls import Call, calls_in
 from .expressions.sql import fill

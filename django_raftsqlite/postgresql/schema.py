@@ -7,7 +7,7 @@ from typing import Any
 from django.db import NotSupportedError
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
-from ..common.properties import cached_property
+from ..core.common.properties import cached_property
 from ..schema import DatabaseSchemaEditor as PlainSchemaEditor
 from .assignment import assigned
 from .collation.names import meaning_of

@@ -13,7 +13,7 @@ from django.db.models.sql import Query
 from django.db.models.sql.datastructures import BaseTable, Join
 from django.db.models.sql.where import AND, ExtraWhere, WhereNode
 
-from ..exceptions import Error
+from ..core.exceptions import Error
 from ..gateway import Gateway
 from .expressions.rewriting import may_repeat
 from .expressions.sql import fill

@@ -11,8 +11,8 @@ from django.core.exceptions import EmptyResultSet, FullResultSet
 from django.db.models import Value
 from django.db.models.expressions import Col, Ref
 
-from ..common.properties import cached_property
-from ..sqlite.text import has_keyword, masked
+from ..core.common.properties import cached_property
+from ..core.sqlite.text import has_keyword, masked
 from .assignment import Assigning
 from .converters import converters_of
 from .expressions import decimals, quick_decimals, types

@@ -20,10 +20,10 @@ from django.db import DataError, IntegrityError
 from django.db.backends.utils import strip_quotes
 from django.utils.dateparse import parse_date, parse_datetime, parse_time
 
-from ..common.properties import cached_property
+from ..core.common.properties import cached_property
+from ..core.sqlite.text import folded, names, quoted
 from ..gateway.connections import serializable
 from ..migrating.stored import read_table, without_parts
-from ..sqlite.text import folded, names, quoted
 from .assignment import assigned, bound
 from .containers import computed, element_type, is_array
 from .expressions.casts import within

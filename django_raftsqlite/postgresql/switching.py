@@ -16,9 +16,9 @@ from django.db.backends.utils import strip_quotes
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.state import ProjectState
 
-from ..sqlite.sql.create_table import definitions
-from ..sqlite.sql.table_keys import index_terms
-from ..sqlite.text import folded, names, quoted, tokens
+from ..core.sqlite.sql.create_table import definitions
+from ..core.sqlite.sql.table_keys import index_terms
+from ..core.sqlite.text import folded, names, quoted, tokens
 from .collation.editor import switch_companions
 from .constraints import DEFERRABLE_HINT, clock_faults, deferrable_faults
 from .containers import is_array

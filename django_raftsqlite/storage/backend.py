@@ -19,7 +19,7 @@ from django.template.defaultfilters import filesizeformat
 from django.utils.deconstruct import deconstructible
 from django.utils.encoding import filepath_to_uri
 
-from ..common.interruptions import suppress
+from ..core.common.interruptions import suppress
 from .database import database_of
 from .files import Draft, GroupFile, Reader
 from .store import Entry, Store, clean_name

@@ -12,9 +12,9 @@ import apsw
 from django.core.exceptions import ImproperlyConfigured
 from django.db import OperationalError, connections
 
-from ..common.clock import monotonic
 from ..configuration import configure
 from ..consistency import AliasUsage
+from ..core.common.clock import monotonic
 from ..gateway import NEWEST, Registry, from_reader, gateway, is_standalone_beside_cluster, memory_database
 from ..gateway.batches import Asked, require_results
 from ..gateway.connections import django_errors, has_node, in_tests

@@ -17,7 +17,7 @@ from typing import IO, Any, NoReturn, Self
 
 from django.core.files import File
 
-from ..common.clock import monotonic
+from ..core.common.clock import monotonic
 from .store import CHUNK, Entry, FileChanged, Store
 
 logger = logging.getLogger("django_raftsqlite.storage")

@@ -22,8 +22,8 @@ from typing import Any, NamedTuple
 from django.core.exceptions import SuspiciousFileOperation
 from django.db import DatabaseError, DataError, IntegrityError, OperationalError
 
-from ..common.clock import monotonic
-from ..common.shortages import start_thread
+from ..core.common.clock import monotonic
+from ..core.common.shortages import start_thread
 from ..errors import CommitOutcomeUnknown, Unavailable
 from ..gateway import OwnTable
 from ..gateway.batches import Asked
@@ -69,7 +69,7 @@ _ADD_CHUNK = "INSERT INTO raftsqlite_files_chunks(file, number, data) VALUES (?,
 # If the sweep or a restore took a chunk, the state becomes NULL, which fails the whole batch.
 _FINISH = """UPDATE raftsqlite_files SET state = iif(state = 'uploading' AND size = ?, 'stored', NULL),
     name = ?, sha256 = ?, modified = ?, expires = NULL WHERE id = ?"""
-# A full disk admits _DELETE and _KILL, which sqlite/cleanup.py recognizes by their first words.
+# A full disk admits _DELETE and _KILL, which core/sqlite/cleanup.py recognizes by their first words.
 _DELETE = """UPDATE raftsqlite_files SET state = 'deleted', changed = ?1, expires = ?1 + ?2
     WHERE state = 'stored' AND name = ?3"""
 # If the file is no longer stored, its size becomes NULL, which fails the whole batch.

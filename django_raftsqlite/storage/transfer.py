@@ -13,8 +13,8 @@ from pathlib import Path
 
 from django.core.exceptions import SuspiciousFileOperation
 
-from ..backups.progress import Progress
-from ..common.files import sync_descriptor
+from ..core.common.files import sync_descriptor
+from ..core.common.progress import Progress
 from ..web.shared_folders import MARKS
 from .store import CHUNK, Entry, FileTooLarge, Store, clean_name
 

@@ -21,8 +21,6 @@ from django.core.handlers.asgi import ASGIHandler
 from django.core.handlers.wsgi import WSGIHandler
 from django.db import connections
 
-from ..common.interruptions import Event
-from ..common.shortages import outlives_shortages, start_thread
 from ..configuration import configure
 from ..exceptions import OperationalError
 from ..node.process import ProcessNode

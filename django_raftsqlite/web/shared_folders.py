@@ -23,11 +23,11 @@ from django.core.files.storage import FileSystemStorage, Storage, default_storag
 from django.db import DEFAULT_DB_ALIAS, connections, router
 from django.db.models import FileField
 
-from ..common.clock import monotonic
-from ..common.disks import HOST_FILE_SYSTEMS, NETWORK_FILE_SYSTEMS, file_system_of
 from ..configuration import configure
-from ..node.api import NodeConfig
-from ..node.start import members_file
+from ..core.common.clock import monotonic
+from ..core.common.disks import HOST_FILE_SYSTEMS, NETWORK_FILE_SYSTEMS, file_system_of
+from ..core.node.api import NodeConfig
+from ..core.node.start import members_file
 from ..signals import leader_changed, member_changed
 from ..status import aliases
 

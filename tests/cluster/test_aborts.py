@@ -14,18 +14,18 @@ import apsw
 import pytest
 from django.core.management.base import BaseCommand, CommandError
 
-from django_raftsqlite.dbapi.connection import Connection
-from django_raftsqlite.exceptions import CommitOutcomeUnknown, OperationalError, Unavailable, WriteAborted
+from django_raftsqlite.core.driver.connection import Connection
+from django_raftsqlite.core.exceptions import CommitOutcomeUnknown, OperationalError, Unavailable, WriteAborted
+from django_raftsqlite.core.node.apply import reserve
+from django_raftsqlite.core.node.integrity import note
+from django_raftsqlite.core.node.start.recovery import plan_recovery
+from django_raftsqlite.core.sqlite.errors import NodeFault
+from django_raftsqlite.core.sqlite.replay import transactions
+from django_raftsqlite.core.sqlite.replay.parts import PartTable
+from django_raftsqlite.core.sqlite.replay.transactions import TransactionRunner
 from django_raftsqlite.gateway.batches import Sender
 from django_raftsqlite.management.context import Context
 from django_raftsqlite.management.verbs import abort
-from django_raftsqlite.node.apply import reserve
-from django_raftsqlite.node.integrity import note
-from django_raftsqlite.node.start.recovery import plan_recovery
-from django_raftsqlite.sqlite.errors import NodeFault
-from django_raftsqlite.sqlite.replay import transactions
-from django_raftsqlite.sqlite.replay.parts import PartTable
-from django_raftsqlite.sqlite.replay.transactions import TransactionRunner
 from tests.support.nodes import DEADLINE, InProcessNodes, cluster, eventually, read, statement, write
 from tests.support.poison import POISON, Poison
 
@@ -333,7 +333,7 @@ def test_after_a_power_failure_an_acknowledged_write_is_not_aborted(tmp_path, po
 
 
 def test_a_newcomer_that_could_apply_an_aborted_request_does_not(tmp_path, poison, monkeypatch):
-    monkeypatch.setattr("django_raftsqlite.raft.engine.consensus.BATCH_ENTRIES", 1)
+    monkeypatch.setattr("django_raftsqlite.core.raft.engine.consensus.BATCH_ENTRIES", 1)
     with with_table(tmp_path, 3, poison) as nodes:
         with pytest.raises(WriteAborted):
             write(nodes.nodes[0], POISON)

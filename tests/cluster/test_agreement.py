@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.dbapi.freshness import LOCAL
-from django_raftsqlite.exceptions import NotSupportedError
+from django_raftsqlite.core.driver.freshness import LOCAL
+from django_raftsqlite.core.exceptions import NotSupportedError
 from tests.support.machines import Machines
 from tests.support.nodes import eventually, read, write
 

@@ -18,12 +18,12 @@ import pytest
 from django.db.backends.sqlite3._functions import register as django_functions
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.dbapi.executor import Executor
-from django_raftsqlite.exceptions import Error, NotSupportedError
-from django_raftsqlite.node.apply.applier import Applier
-from django_raftsqlite.sqlite.determinism import functions
-from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
-from django_raftsqlite.sqlite.determinism.patterns import limited
+from django_raftsqlite.core.driver.executor import Executor
+from django_raftsqlite.core.exceptions import Error, NotSupportedError
+from django_raftsqlite.core.node.apply.applier import Applier
+from django_raftsqlite.core.sqlite.determinism import functions
+from django_raftsqlite.core.sqlite.determinism.functions import FunctionRegistry
+from django_raftsqlite.core.sqlite.determinism.patterns import limited
 from tests.support.absurd import ROWS, SCHEMA, Absurdities, Spoken
 from tests.support.dumps import dump
 from tests.support.nodes import InProcessNodes, cluster, write

@@ -7,9 +7,9 @@ from contextlib import closing
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.exceptions import LeaseTimeout
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
+from django_raftsqlite.core.exceptions import LeaseTimeout
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE
 from tests.support.nodes import cluster, eventually, read, write
 
 CREATE = "INSERT INTO t (name) VALUES (?) RETURNING id"

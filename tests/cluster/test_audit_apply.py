@@ -11,8 +11,8 @@ import pysyncobj.pickle
 import pytest
 from pysyncobj import FAIL_REASON
 
-from django_raftsqlite.raft.engine.filter import ProtocolViolation
-from django_raftsqlite.raft.engine.pinned import PINNED_SHA256, PINNED_VERSION, check_library
+from django_raftsqlite.core.raft.engine.filter import ProtocolViolation
+from django_raftsqlite.core.raft.engine.pinned import PINNED_SHA256, PINNED_VERSION, check_library
 from tests.support.audit import Bare, Clock, Entry, Shell, acknowledge, append_entries
 from tests.support.simulation import Simulation
 

@@ -12,7 +12,7 @@ import apsw
 import pytest
 from pysyncobj.journal import FileJournal, MemoryJournal
 
-from django_raftsqlite.raft.storage.log import LogFault, RaftLog
+from django_raftsqlite.core.raft.storage.log import LogFault, RaftLog
 from tests.support.audit import Bare, Clock, Shell, _Drawer, acknowledge, append_entries
 
 pytestmark = pytest.mark.quick

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.raft.engine import consensus
-from django_raftsqlite.raft.engine.filter import ProtocolViolation
-from django_raftsqlite.raft.member.elections import PreVote
+from django_raftsqlite.core.raft.engine import consensus
+from django_raftsqlite.core.raft.engine.filter import ProtocolViolation
+from django_raftsqlite.core.raft.member.elections import PreVote
 from tests.support.audit import Bare, Clock, Shell, acknowledge, append_entries, member_id
 from tests.support.simulation import Simulation
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.raft.member.reads import ReadIndex
+from django_raftsqlite.core.raft.member.reads import ReadIndex
 from tests.support.audit import Bare, Clock, Shell, acknowledge, append_entries, member_id
 from tests.support.simulation import Simulation
 

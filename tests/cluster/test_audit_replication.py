@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from pysyncobj.journal import MemoryJournal
 
-from django_raftsqlite.raft.engine.filter import ProtocolViolation
-from django_raftsqlite.raft.engine.progress import BATCH_BYTES, WINDOW_BYTES
-from django_raftsqlite.raft.storage.log import MAX_ENTRY, LogFault
+from django_raftsqlite.core.raft.engine.filter import ProtocolViolation
+from django_raftsqlite.core.raft.engine.progress import BATCH_BYTES, WINDOW_BYTES
+from django_raftsqlite.core.raft.storage.log import MAX_ENTRY, LogFault
 from tests.support.audit import (
     Bare,
     Clock,

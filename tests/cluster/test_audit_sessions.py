@@ -10,8 +10,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pysyncobj.node import Node, TCPNode
 
-from django_raftsqlite.raft.engine.filter import ProtocolViolation, validated
-from django_raftsqlite.raft.storage.log import MAX_ENTRY
+from django_raftsqlite.core.raft.engine.filter import ProtocolViolation, validated
+from django_raftsqlite.core.raft.storage.log import MAX_ENTRY
 from tests.support.audit import Bare, Clock, Shell, acknowledge, append_entries, member_id
 
 pytestmark = pytest.mark.quick

@@ -9,7 +9,7 @@ import pytest
 from pysyncobj.config import SERIALIZER_STATE
 from pysyncobj.journal import MemoryJournal
 
-from django_raftsqlite.raft.engine.filter import ProtocolViolation
+from django_raftsqlite.core.raft.engine.filter import ProtocolViolation
 from tests.support.audit import Bare, Clock, Shell, acknowledge, append_entries, reset
 
 pytestmark = pytest.mark.quick

@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.exceptions import DataError, Unavailable
-from django_raftsqlite.node.api import WriteSession
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.raft.net.frames import MAX_FRAME
-from django_raftsqlite.sqlite.entry import Statement, result_digest
-from django_raftsqlite.sqlite.replay.parts import PART_BYTES
+from django_raftsqlite.core.exceptions import DataError, Unavailable
+from django_raftsqlite.core.node.api import WriteSession
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.raft.net.frames import MAX_FRAME
+from django_raftsqlite.core.sqlite.entry import Statement, result_digest
+from django_raftsqlite.core.sqlite.replay.parts import PART_BYTES
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, statement, write
 
 MIB = 1024 * 1024

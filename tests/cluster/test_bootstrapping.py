@@ -9,12 +9,12 @@ from dataclasses import replace
 
 import pytest
 
-from django_raftsqlite.common.timing import BOOTSTRAP_DELAY_SECONDS
 from django_raftsqlite.configuration import configure
-from django_raftsqlite.exceptions import OperationalError, Unavailable
-from django_raftsqlite.node.api import NodeConfig, TLSFiles
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.raft.net.history import log_end, marks
+from django_raftsqlite.core.common.timing import BOOTSTRAP_DELAY_SECONDS
+from django_raftsqlite.core.exceptions import OperationalError, Unavailable
+from django_raftsqlite.core.node.api import NodeConfig, TLSFiles
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.raft.net.history import log_end, marks
 from tests.support.audit import Shell, member_id
 from tests.support.endpoints import Authority
 from tests.support.lost_disks import grown_group_without_its_first_disk, lose_database

@@ -8,10 +8,10 @@ import apsw
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.node.apply import applier
-from django_raftsqlite.sqlite.determinism.connections import TimeLimit
-from django_raftsqlite.sqlite.file import wal
-from django_raftsqlite.sqlite.replay import machine
+from django_raftsqlite.core.node.apply import applier
+from django_raftsqlite.core.sqlite.determinism.connections import TimeLimit
+from django_raftsqlite.core.sqlite.file import wal
+from django_raftsqlite.core.sqlite.replay import machine
 from tests.support.nodes import cluster, eventually, read
 
 CREATE = 'INSERT INTO "t" ("a") VALUES (?) RETURNING "id"'

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.exceptions import OperationalError
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
-from django_raftsqlite.sqlite.replay.parts import PART_BYTES
+from django_raftsqlite.core.exceptions import OperationalError
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.sqlite.determinism.functions import FunctionRegistry
+from django_raftsqlite.core.sqlite.replay.parts import PART_BYTES
 from tests.support.nodes import InProcessNodes, cluster, read, write
 
 numbers = count()

@@ -9,8 +9,8 @@ from pathlib import Path
 import apsw
 import pytest
 
-from django_raftsqlite.raft.members import Members
-from django_raftsqlite.raft.storage.log import LogFault, RaftLog
+from django_raftsqlite.core.raft.members import Members
+from django_raftsqlite.core.raft.storage.log import LogFault, RaftLog
 from tests.support.simulation import Simulation
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.raft.member.bootstrapping import Bootstrapping
+from django_raftsqlite.core.raft.member.bootstrapping import Bootstrapping
 from tests.support.seeds import choose_seed
 from tests.support.simulation import Simulation
 
@@ -23,7 +23,9 @@ def seekers(addresses: Iterable[str], folder: Path, seed: int = 1) -> Simulation
 
 
 def tell(simulation: Simulation, address: str, named: Collection[str]) -> None:
-    """What a look-up gave to a node, weighed as by :func:`~django_raftsqlite.node.cluster.member_lookup.weigh`."""
+    """What a look-up gave to a node, weighed as by
+    :func:`~django_raftsqlite.core.node.cluster.member_lookup.weigh`.
+    """
     found = len(named) == INITIAL_MEMBERS and address in named
     simulation.act(address, lambda replica: replica.membership.meet(frozenset(named), found=found, search=None))
 

@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from django_raftsqlite.configuration.discovery import parse
-from django_raftsqlite.exceptions import Unavailable
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.core.exceptions import Unavailable
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.process import ProcessNode
 from tests.support.nameserver import NameServer
 from tests.support.nodes import InProcessNodes, eventually, read, write
 from tests.support.ports import free_ports

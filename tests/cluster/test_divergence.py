@@ -13,12 +13,12 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.exceptions import Unavailable
+from django_raftsqlite.core.exceptions import Unavailable
+from django_raftsqlite.core.node.integrity.suspect import Difference
+from django_raftsqlite.core.node.log.snapshot_source import SnapshotSource
+from django_raftsqlite.core.node.threads import Latch
+from django_raftsqlite.core.sqlite.file import checksums
 from django_raftsqlite.management.text import outcome_of
-from django_raftsqlite.node.integrity.suspect import Difference
-from django_raftsqlite.node.log.snapshot_source import SnapshotSource
-from django_raftsqlite.node.threads import Latch
-from django_raftsqlite.sqlite.file import checksums
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 
 

@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from django_raftsqlite.exceptions import Unavailable
-from django_raftsqlite.node.start.clock_file import NAME
+from django_raftsqlite.core.exceptions import Unavailable
+from django_raftsqlite.core.node.start.clock_file import NAME
 from tests.support.nodes import cluster, eventually, write
 
 DAY_MS = 86_400_000

@@ -14,13 +14,13 @@ from typing import Any
 import pysyncobj.syncobj as library
 import pytest
 
-from django_raftsqlite.raft import thread as thread_module
-from django_raftsqlite.raft.config import RaftConfig
-from django_raftsqlite.raft.driver import RaftDriver
-from django_raftsqlite.raft.member.admission import cluster_id
-from django_raftsqlite.raft.member.replica import Replica
-from django_raftsqlite.raft.net.transport import Transport
-from django_raftsqlite.raft.storage.log import LogFault, RaftLog
+from django_raftsqlite.core.raft import thread as thread_module
+from django_raftsqlite.core.raft.config import RaftConfig
+from django_raftsqlite.core.raft.driver import RaftDriver
+from django_raftsqlite.core.raft.member.admission import cluster_id
+from django_raftsqlite.core.raft.member.replica import Replica
+from django_raftsqlite.core.raft.net.transport import Transport
+from django_raftsqlite.core.raft.storage.log import LogFault, RaftLog
 from tests.support.drivers import InProcessDrivers, Member, free_addresses, other_settings, wait_until
 from tests.support.endpoints import lines, listen_to_the_log
 

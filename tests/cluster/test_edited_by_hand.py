@@ -18,11 +18,11 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.dbapi.connection import Connection
-from django_raftsqlite.exceptions import OperationalError, TransactionConflict
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.node.start import adoption
+from django_raftsqlite.core.driver.connection import Connection
+from django_raftsqlite.core.exceptions import OperationalError, TransactionConflict
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.node.start import adoption
 from tests.support.forks import fork
 from tests.support.nodes import cluster, eventually, read, write
 from tests.support.ports import free_ports

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.node.api import Ended
-from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.core.node.api import Ended
+from django_raftsqlite.core.node.process import ProcessNode
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) INSERT INTO t SELECT i FROM n WHERE i < 0"

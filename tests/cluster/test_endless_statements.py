@@ -10,8 +10,8 @@ import pytest
 from django.db.backends.sqlite3._functions import register
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.exceptions import OperationalError, TransactionConflict
-from django_raftsqlite.sqlite.determinism import functions
+from django_raftsqlite.core.exceptions import OperationalError, TransactionConflict
+from django_raftsqlite.core.sqlite.determinism import functions
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 
 FOR_EVER = "(WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n)"

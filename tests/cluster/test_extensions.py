@@ -9,9 +9,9 @@ from dataclasses import replace
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.node.start.agreement import differences
-from django_raftsqlite.node.start.facts import handshake_facts
-from django_raftsqlite.raft.net.handshake import Hello
+from django_raftsqlite.core.node.start.agreement import differences
+from django_raftsqlite.core.node.start.facts import handshake_facts
+from django_raftsqlite.core.raft.net.handshake import Hello
 from tests.support.extensions import build
 from tests.support.nodes import cluster, eventually, read
 

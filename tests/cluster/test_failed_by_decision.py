@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.exceptions import CommitOutcomeUnknown, OperationalError
-from django_raftsqlite.node.apply import applier
-from django_raftsqlite.node.start import recovery
-from django_raftsqlite.node.start.recovery import plan_recovery
-from django_raftsqlite.sqlite.replay import machine
+from django_raftsqlite.core.exceptions import CommitOutcomeUnknown, OperationalError
+from django_raftsqlite.core.node.apply import applier
+from django_raftsqlite.core.node.start import recovery
+from django_raftsqlite.core.node.start.recovery import plan_recovery
+from django_raftsqlite.core.sqlite.replay import machine
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 
 ENDLESS = "INSERT INTO t WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n"

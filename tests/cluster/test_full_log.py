@@ -12,12 +12,12 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.exceptions import CommitOutcomeUnknown, Unavailable
-from django_raftsqlite.node import backends
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.raft.storage.flatfile import FlatFile
-from django_raftsqlite.raft.storage.log import HEADROOM, LogFault, RaftLog
+from django_raftsqlite.core.exceptions import CommitOutcomeUnknown, Unavailable
+from django_raftsqlite.core.node import backends
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.raft.storage.flatfile import FlatFile
+from django_raftsqlite.core.raft.storage.log import HEADROOM, LogFault, RaftLog
 from tests.support.nodes import eventually, read, write
 
 pytestmark = pytest.mark.quick
@@ -82,7 +82,7 @@ def test_a_log_at_the_limit_on_file_sizes_gives_the_room_of_its_last_write_back(
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, limits)
     assert log.full
-    with mock.patch("django_raftsqlite.raft.storage.log.free_bytes", return_value=0):  # so the -wal stays
+    with mock.patch("django_raftsqlite.core.raft.storage.log.free_bytes", return_value=0):  # so the -wal stays
         log.close()
     assert (tmp_path / "log-wal").stat().st_size < 2 * HEADROOM
     with closing(RaftLog(tmp_path / "log")) as log:

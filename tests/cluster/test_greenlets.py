@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.exceptions import OperationalError
-from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.core.exceptions import OperationalError
+from django_raftsqlite.core.node.process import ProcessNode
 from tests.support.nodes import cluster, read, write
 
 

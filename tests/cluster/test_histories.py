@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.exceptions import Unavailable
+from django_raftsqlite.core.exceptions import Unavailable
 from tests.support.nodes import InProcessNodes, eventually, read, write
 
 ROWS = "SELECT text FROM t ORDER BY rowid"

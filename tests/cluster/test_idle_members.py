@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.raft.member.replica import Replica
+from django_raftsqlite.core.raft.member.replica import Replica
 from tests.support.simulation import Simulation
 
 

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.node.calls import Calls
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE_SKIP_LOCKED
+from django_raftsqlite.core.node.calls import Calls
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE_SKIP_LOCKED
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 
 NEXT = f"SELECT id FROM job WHERE worker IS NULL ORDER BY id LIMIT 1 {FOR_UPDATE_SKIP_LOCKED}"

@@ -7,9 +7,9 @@ from unittest import mock
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.dbapi.freshness import LOCAL, Freshness
-from django_raftsqlite.exceptions import Unavailable
-from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
+from django_raftsqlite.core.driver.freshness import LOCAL, Freshness
+from django_raftsqlite.core.exceptions import Unavailable
+from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE
 from tests.support.nodes import cluster, read, write
 
 pytestmark = pytest.mark.quick

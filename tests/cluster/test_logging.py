@@ -12,8 +12,8 @@ import pytest
 
 import django_raftsqlite
 from django_raftsqlite import dbapi
-from django_raftsqlite.common import logs
-from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.core.common import logs
+from django_raftsqlite.core.node.process import ProcessNode
 from tests.support.nodes import cluster, eventually, read, write
 
 SECRET = "nobody may read this in a log"
@@ -91,7 +91,7 @@ def test_the_keys_are_stable_and_each_event_is_documented() -> None:
 
 def test_every_logger_is_below_the_packages_own() -> None:
     named = set()
-    for path in set(ROOT.rglob("*.py")) - {ROOT / "common" / "logs.py"}:
+    for path in set(ROOT.rglob("*.py")) - {ROOT / "core" / "common" / "logs.py"}:
         for node in syntax(path, "getLogger"):
             if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr == "getLogger":
                 (name,) = node.args

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.exceptions import CommitOutcomeUnknown, LeaseTimeout, Unavailable
-from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
-from django_raftsqlite.sqlite.entry import result_digest
-from django_raftsqlite.sqlite.replay.parts import PART_BYTES
+from django_raftsqlite.core.exceptions import CommitOutcomeUnknown, LeaseTimeout, Unavailable
+from django_raftsqlite.core.sqlite.determinism.functions import FunctionRegistry
+from django_raftsqlite.core.sqlite.entry import result_digest
+from django_raftsqlite.core.sqlite.replay.parts import PART_BYTES
 from tests.support.nodes import DEADLINE, InProcessNodes, cluster, eventually, read, statement, write
 
 LONG = "INSERT INTO t (x) VALUES (hold())"
@@ -167,7 +167,7 @@ def test_who_waits_for_a_large_transaction_to_be_sent_waits_longer(
 ) -> None:
     """As for a long statement: its lease may be held for longer than the others' timeout."""
     # On a busy machine a part comes later than it is sent; what is waited for is the same.
-    monkeypatch.setattr("django_raftsqlite.node.cluster.leader.SENDING_SECONDS", 10.0)
+    monkeypatch.setattr("django_raftsqlite.core.node.cluster.leader.SENDING_SECONDS", 10.0)
     author, leader = trio.nodes[trio.follower()], trio.nodes[trio.leader()]
     part = author.origin.part
     slow = threading.Event()

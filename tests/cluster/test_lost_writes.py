@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.exceptions import Unavailable
+from django_raftsqlite.core.exceptions import Unavailable
 from tests.support.nodes import cluster, eventually, read, write
 from tests.support.syncing import failing_sync
 

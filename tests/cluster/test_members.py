@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.raft.members import ChangeRefused, Members, Role
-from django_raftsqlite.raft.storage.log import RaftLog
+from django_raftsqlite.core.raft.members import ChangeRefused, Members, Role
+from django_raftsqlite.core.raft.storage.log import RaftLog
 from tests.support.audit import Clock, Shell, acknowledge, append_entries, member_id, standing_clock
 from tests.support.simulation import Simulation
 

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.node.events import LeaderChanged, MemberChanged, NodeReady
-from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.core.node.events import LeaderChanged, MemberChanged, NodeReady
+from django_raftsqlite.core.node.process import ProcessNode
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 
 

@@ -20,31 +20,31 @@ import apsw
 import pytest
 
 from django_raftsqlite import __version__
-from django_raftsqlite.dbapi.reading import Readers
-from django_raftsqlite.dbapi.serializable import SerializableTransaction
-from django_raftsqlite.dbapi.waiting.deadline import Deadline, Limits
-from django_raftsqlite.exceptions import (
+from django_raftsqlite.core.driver.reading import Readers
+from django_raftsqlite.core.driver.serializable import SerializableTransaction
+from django_raftsqlite.core.driver.waiting.deadline import Deadline, Limits
+from django_raftsqlite.core.exceptions import (
     CommitOutcomeUnknown,
     LeaseTimeout,
     OperationalError,
     TransactionConflict,
     Unavailable,
 )
+from django_raftsqlite.core.node import backends, host
+from django_raftsqlite.core.node.api import LeaseLost, Moved, NodeConfig, WriteSession
+from django_raftsqlite.core.node.attach import wire
+from django_raftsqlite.core.node.attach import wire as socketpath
+from django_raftsqlite.core.node.attach.client import AttachedSession
+from django_raftsqlite.core.node.cluster.lease import WriteLockRequest
+from django_raftsqlite.core.node.integrity import note
+from django_raftsqlite.core.node.integrity import suspect as suspicion
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.node.registry import attach_node
+from django_raftsqlite.core.node.requests import OriginClosed
+from django_raftsqlite.core.node.start.lock import FolderLock
+from django_raftsqlite.core.sqlite.entry import Result, Statement, Status, result_digest
+from django_raftsqlite.core.sqlite.errors import StatementError
 from django_raftsqlite.gateway.batches import sender
-from django_raftsqlite.node import backends, host
-from django_raftsqlite.node.api import LeaseLost, Moved, NodeConfig, WriteSession
-from django_raftsqlite.node.attach import wire
-from django_raftsqlite.node.attach import wire as socketpath
-from django_raftsqlite.node.attach.client import AttachedSession
-from django_raftsqlite.node.cluster.lease import WriteLockRequest
-from django_raftsqlite.node.integrity import note
-from django_raftsqlite.node.integrity import suspect as suspicion
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.node.registry import attach_node
-from django_raftsqlite.node.requests import OriginClosed
-from django_raftsqlite.node.start.lock import FolderLock
-from django_raftsqlite.sqlite.entry import Result, Statement, Status, result_digest
-from django_raftsqlite.sqlite.errors import StatementError
 from tests.support.forks import in_child
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, statement, write
 
@@ -159,7 +159,9 @@ def test_transactions_of_all_nodes_run_one_after_the_other(trio: InProcessNodes)
 def test_writes_wait_while_a_transaction_holds_the_lease_and_the_error_names_the_holder(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("django_raftsqlite.node.calls.ANSWER_GRACE_SECONDS", 10.0)  # the leader's word comes, if late
+    monkeypatch.setattr(
+        "django_raftsqlite.core.node.calls.ANSWER_GRACE_SECONDS", 10.0
+    )  # the leader's word comes, if late
     with cluster(tmp_path, 3, lease_timeout=None) as trio:
         write(trio.nodes[0], "CREATE TABLE t (x)")
         session = trio.nodes[1].begin({}, reason="UPDATE the_holders_statement", timeout=5)
@@ -402,7 +404,7 @@ def increment_locked(node: ProcessNode, readers: Readers, table: str, timeout: f
 def test_the_commits_of_a_run_leave_before_its_lease(trio: InProcessNodes, monkeypatch: pytest.MonkeyPatch) -> None:
     """However many of a node's transactions wait, and wherever its run ends: what the next one reads has them."""
     monkeypatch.setattr(
-        "django_raftsqlite.node.cluster.sequencer.RUN_SECONDS", 0.002
+        "django_raftsqlite.core.node.cluster.sequencer.RUN_SECONDS", 0.002
     )  # so that it ends while others wait
     write(trio.nodes[0], "CREATE TABLE counter (id INTEGER PRIMARY KEY, x)")
     write(trio.nodes[0], "INSERT INTO counter VALUES (1, 0)")
@@ -433,7 +435,7 @@ def test_what_a_transaction_has_locked_stays_locked_while_leadership_moves(
 ) -> None:
     """Every new leader grants the lease to whom it belongs, and lets nobody write past it."""
     monkeypatch.setattr(
-        "django_raftsqlite.node.cluster.leader.RECLAIM_SECONDS", 20.0
+        "django_raftsqlite.core.node.cluster.leader.RECLAIM_SECONDS", 20.0
     )  # at most: until all have told what they hold
     with cluster(tmp_path, 3, lease_timeout=None) as trio:
         write(trio.nodes[0], "CREATE TABLE t (id INTEGER PRIMARY KEY, x)")

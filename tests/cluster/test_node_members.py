@@ -15,16 +15,16 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.exceptions import OperationalError, Unavailable
+from django_raftsqlite.core.exceptions import OperationalError, Unavailable
+from django_raftsqlite.core.node.api import NodeConfig, TLSFiles
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.node.start import members_file as roster
+from django_raftsqlite.core.node.start.adoption import open_log
+from django_raftsqlite.core.node.start.recovery import plan_recovery, readdress
+from django_raftsqlite.core.node.start.startup import raft_config
+from django_raftsqlite.core.raft.member.bootstrap import record_settings
 from django_raftsqlite.management.init.certificates import init_authority, issue_certificate
 from django_raftsqlite.management.text import render
-from django_raftsqlite.node.api import NodeConfig, TLSFiles
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.node.start import members_file as roster
-from django_raftsqlite.node.start.adoption import open_log
-from django_raftsqlite.node.start.recovery import plan_recovery, readdress
-from django_raftsqlite.node.start.startup import raft_config
-from django_raftsqlite.raft.member.bootstrap import record_settings
 from django_raftsqlite.verdict import findings_of
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, statement
 from tests.support.ports import free_ports

@@ -20,13 +20,13 @@ from django_raftsqlite.backups.manifest import SUFFIX, Manifest
 from django_raftsqlite.backups.ownership import Owner, owner_of
 from django_raftsqlite.backups.places import Folder
 from django_raftsqlite.backups.point_in_time import Kept, Reached, Target, replay
-from django_raftsqlite.backups.progress import SILENT
 from django_raftsqlite.backups.restoring import RestoreFailed, fetch_backup, from_fetched
 from django_raftsqlite.backups.taking import take_backup
-from django_raftsqlite.exceptions import WriteAborted
-from django_raftsqlite.node.api import ArchiveConfig
-from django_raftsqlite.node.log import archive
-from django_raftsqlite.node.registry import close_node
+from django_raftsqlite.core.common.progress import SILENT
+from django_raftsqlite.core.exceptions import WriteAborted
+from django_raftsqlite.core.node.api import ArchiveConfig
+from django_raftsqlite.core.node.log import archive
+from django_raftsqlite.core.node.registry import close_node
 from tests.support import poison
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 from tests.support.seeds import choose_seed
@@ -195,7 +195,7 @@ def test_twenty_moments_of_a_history_under_leader_changes(
 
 
 def clock_of(payload: bytes) -> int:
-    from django_raftsqlite.sqlite.entry import decode_entry
+    from django_raftsqlite.core.sqlite.entry import decode_entry
 
     return decode_entry(payload).clock if payload else 0
 

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from django_raftsqlite.core.node.cluster import preference
+from django_raftsqlite.core.node.process import ProcessNode
 from django_raftsqlite.management.text import render
-from django_raftsqlite.node.cluster import preference
-from django_raftsqlite.node.process import ProcessNode
 from tests.support.nodes import DEADLINE, InProcessNodes, eventually, read, write
 
 Start = Callable[..., InProcessNodes]

@@ -6,9 +6,9 @@ from concurrent.futures import Future
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.common.priority import PRIORITY, ReadThrottle
-from django_raftsqlite.raft.storage.log import RaftLog
-from django_raftsqlite.sqlite.replay.machine import StateMachine
+from django_raftsqlite.core.common.priority import PRIORITY, ReadThrottle
+from django_raftsqlite.core.raft.storage.log import RaftLog
+from django_raftsqlite.core.sqlite.replay.machine import StateMachine
 from tests.support.nodes import cluster, eventually, write
 
 

@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.exceptions import Unavailable
-from django_raftsqlite.node.calls import Calls
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.raft.member import leases
-from django_raftsqlite.raft.members import MAX_READ_LEASE_MS
-from django_raftsqlite.sqlite.errors import NodeFault
-from django_raftsqlite.sqlite.tables import read_base
+from django_raftsqlite.core.exceptions import Unavailable
+from django_raftsqlite.core.node.calls import Calls
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.raft.member import leases
+from django_raftsqlite.core.raft.members import MAX_READ_LEASE_MS
+from django_raftsqlite.core.sqlite.errors import NodeFault
+from django_raftsqlite.core.sqlite.tables import read_base
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 
 HOUR = 3600.0

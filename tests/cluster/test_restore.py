@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.exceptions import OperationalError, TransactionConflict
-from django_raftsqlite.sqlite.file.copying import Layout
-from django_raftsqlite.sqlite.replay.restoring import keep_counters, prepare
+from django_raftsqlite.core.exceptions import OperationalError, TransactionConflict
+from django_raftsqlite.core.sqlite.file.copying import Layout
+from django_raftsqlite.core.sqlite.replay.restoring import keep_counters, prepare
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 
 ROWS = 3_000

@@ -9,12 +9,12 @@ from dataclasses import replace
 
 import pytest
 
-from django_raftsqlite.common.protocols import NEWEST, OLDEST
 from django_raftsqlite.configuration.following import FirstGroup, shifted
-from django_raftsqlite.exceptions import OperationalError, Unavailable
-from django_raftsqlite.node.api import NodeConfig, TLSFiles
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.node.start.recovery import plan_recovery
+from django_raftsqlite.core.common.protocols import NEWEST, OLDEST
+from django_raftsqlite.core.exceptions import OperationalError, Unavailable
+from django_raftsqlite.core.node.api import NodeConfig, TLSFiles
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.node.start.recovery import plan_recovery
 from tests.support.endpoints import Authority
 from tests.support.lost_disks import grown_group_without_its_first_disk, lose_disk
 from tests.support.nodes import DEADLINE, InProcessNodes, cluster, eventually, read, write

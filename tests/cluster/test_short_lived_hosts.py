@@ -7,9 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.raft.member.leadership_transfer import CLOSE, HOLD_BACK_TIMEOUTS, RETRY_TIMEOUTS, Reluctance
-from django_raftsqlite.raft.members import ChangeRefused
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.raft.member.leadership_transfer import (
+    CLOSE,
+    HOLD_BACK_TIMEOUTS,
+    RETRY_TIMEOUTS,
+    Reluctance,
+)
+from django_raftsqlite.core.raft.members import ChangeRefused
 from tests.support.nodes import InProcessNodes, eventually, read, write
 from tests.support.simulation import Simulation
 

@@ -16,17 +16,17 @@ from dataclasses import replace
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.common import shortages
-from django_raftsqlite.exceptions import CommitOutcomeUnknown, HostLost, OperationalError, Unavailable
+from django_raftsqlite.core.common import shortages
+from django_raftsqlite.core.exceptions import CommitOutcomeUnknown, HostLost, OperationalError, Unavailable
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.apply import reserve
+from django_raftsqlite.core.node.attach import server, wire
+from django_raftsqlite.core.node.attach.client import AttachedNode
+from django_raftsqlite.core.node.events import Events
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.node.registry import attach_node
+from django_raftsqlite.core.raft.net import transport
 from django_raftsqlite.gateway import locks
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.apply import reserve
-from django_raftsqlite.node.attach import server, wire
-from django_raftsqlite.node.attach.client import AttachedNode
-from django_raftsqlite.node.events import Events
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.node.registry import attach_node
-from django_raftsqlite.raft.net import transport
 from tests.support.nodes import cluster, eventually, read, write
 from tests.support.shortages import NO_THREAD, fails_once, without_threads
 
@@ -60,8 +60,8 @@ def writes_again(trio, number):
 
 HOST = """
 import contextlib, os, pathlib, resource, sys
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.process import ProcessNode
 resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))
 ProcessNode(NodeConfig(name=pathlib.Path(sys.argv[1]), address="standalone", peers=("standalone",))).backend()
 print("hosting", flush=True)

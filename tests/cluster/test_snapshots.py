@@ -11,12 +11,12 @@ from typing import Any
 import apsw
 import pytest
 
-from django_raftsqlite.exceptions import OperationalError, Unavailable
-from django_raftsqlite.node.apply import applier
-from django_raftsqlite.node.log.snapshot_source import SnapshotSource
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.sqlite.file.copying import NoSpace
-from django_raftsqlite.sqlite.replay import machine, replacing
+from django_raftsqlite.core.exceptions import OperationalError, Unavailable
+from django_raftsqlite.core.node.apply import applier
+from django_raftsqlite.core.node.log.snapshot_source import SnapshotSource
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.sqlite.file.copying import NoSpace
+from django_raftsqlite.core.sqlite.replay import machine, replacing
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 
 SMALL: dict[str, Any] = {"log_entries": 50, "durable": False}

@@ -10,14 +10,14 @@ import pytest
 from django_raftsqlite.backups.places import Folder
 from django_raftsqlite.backups.point_in_time import NEWEST, Kept, replay
 from django_raftsqlite.backups.taking import BackupFailed, take_backup
-from django_raftsqlite.exceptions import OperationalError
-from django_raftsqlite.node import host
-from django_raftsqlite.node.api import ArchiveConfig
-from django_raftsqlite.node.apply import index_note
-from django_raftsqlite.node.registry import close_node
-from django_raftsqlite.sqlite.file.copying import Layout
-from django_raftsqlite.sqlite.replay import indexes
-from django_raftsqlite.sqlite.replay.restoring import UnfitFile, prepare
+from django_raftsqlite.core.exceptions import OperationalError
+from django_raftsqlite.core.node import host
+from django_raftsqlite.core.node.api import ArchiveConfig
+from django_raftsqlite.core.node.apply import index_note
+from django_raftsqlite.core.node.registry import close_node
+from django_raftsqlite.core.sqlite.file.copying import Layout
+from django_raftsqlite.core.sqlite.replay import indexes
+from django_raftsqlite.core.sqlite.replay.restoring import UnfitFile, prepare
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 
 SCHEMA = (

@@ -12,13 +12,13 @@ from unittest import mock
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.exceptions import CommitOutcomeUnknown, Unavailable
-from django_raftsqlite.node.apply import stuck as pauses
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.node.status import report
-from django_raftsqlite.sqlite.entry import decode_entry
-from django_raftsqlite.sqlite.errors import NodeFault
-from django_raftsqlite.sqlite.replay.machine import StateMachine
+from django_raftsqlite.core.exceptions import CommitOutcomeUnknown, Unavailable
+from django_raftsqlite.core.node.apply import stuck as pauses
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.node.status import report
+from django_raftsqlite.core.sqlite.entry import decode_entry
+from django_raftsqlite.core.sqlite.errors import NodeFault
+from django_raftsqlite.core.sqlite.replay.machine import StateMachine
 from tests.support.clocks import set_time
 from tests.support.nodes import DEADLINE, InProcessNodes, cluster, eventually, read, write
 

@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.raft.config import RaftConfig
-from django_raftsqlite.raft.net.session import Session
-from django_raftsqlite.raft.net.transport import Transport
+from django_raftsqlite.core.raft.config import RaftConfig
+from django_raftsqlite.core.raft.net.session import Session
+from django_raftsqlite.core.raft.net.transport import Transport
 from tests.support.drivers import free_addresses
 from tests.support.endpoints import (
     SECRET,
@@ -347,7 +347,7 @@ def test_a_member_that_answers_slowly_gets_more_time_for_each_handshake(
     configs: list[RaftConfig], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its answer takes longer than the dialler's first two attempts wait."""
-    monkeypatch.setattr("django_raftsqlite.raft.net.transport._FIRST_SHARE", 0.01)
+    monkeypatch.setattr("django_raftsqlite.core.raft.net.transport._FIRST_SHARE", 0.01)
     received = Session.data_received
 
     def late(session: Session, data: bytes) -> None:
@@ -365,7 +365,7 @@ def test_a_member_that_answers_slowly_gets_more_time_for_each_handshake(
 def test_a_slow_name_server_and_a_dead_first_address_keep_no_member_out(
     configs: list[RaftConfig], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("django_raftsqlite.raft.net.transport._FIRST_SHARE", 0.02)
+    monkeypatch.setattr("django_raftsqlite.core.raft.net.transport._FIRST_SHARE", 0.02)
     real = socket.getaddrinfo
 
     def slow(host: str, *args: Any, **kwargs: Any) -> Any:
@@ -434,7 +434,7 @@ def test_a_handshake_that_said_what_is_no_longer_so_is_not_finished(
     configs: list[RaftConfig], change: Callable[[Transport], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else its session would count as one of strangers, for good, when this node was admitted in the midst of it."""
-    monkeypatch.setattr("django_raftsqlite.raft.net.session.HANDSHAKE_SECONDS", 60.0)
+    monkeypatch.setattr("django_raftsqlite.core.raft.net.session.HANDSHAKE_SECONDS", 60.0)
 
     async def main() -> None:
         async with Endpoint(configs[0]) as one:

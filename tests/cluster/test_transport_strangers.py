@@ -13,12 +13,12 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.raft.config import RaftConfig
-from django_raftsqlite.raft.net import session as session_module
-from django_raftsqlite.raft.net.frames import MAX_FRAME, MAX_HELLO, FrameEncoder
-from django_raftsqlite.raft.net.handshake import Handshake, Identity
-from django_raftsqlite.raft.net.session import PeerFault
-from django_raftsqlite.raft.net.transport import MAX_STRANGERS
+from django_raftsqlite.core.raft.config import RaftConfig
+from django_raftsqlite.core.raft.net import session as session_module
+from django_raftsqlite.core.raft.net.frames import MAX_FRAME, MAX_HELLO, FrameEncoder
+from django_raftsqlite.core.raft.net.handshake import Handshake, Identity
+from django_raftsqlite.core.raft.net.session import PeerFault
+from django_raftsqlite.core.raft.net.transport import MAX_STRANGERS
 from tests.support.drivers import free_addresses
 from tests.support.endpoints import (
     SECRET,

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.raft.config import RaftConfig
+from django_raftsqlite.core.raft.config import RaftConfig
 from tests.support.drivers import free_addresses
 from tests.support.endpoints import (
     SECRET,

@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 from django_raftsqlite.configuration import find_problems
-from django_raftsqlite.exceptions import OperationalError, Unavailable
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.node.registry import attach_node
+from django_raftsqlite.core.exceptions import OperationalError, Unavailable
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.node.registry import attach_node
 from tests.support.forks import in_child
 from tests.support.nodes import cluster, read, write
 from tests.support.ports import free_ports

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.exceptions import OperationalError
-from django_raftsqlite.node.protocol import Protocol
+from django_raftsqlite.core.exceptions import OperationalError
+from django_raftsqlite.core.node.protocol import Protocol
 from tests.support.nodes import DEADLINE, cluster, read, write
 
 SCHEMA = f"""

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.exceptions import (
+from django_raftsqlite.core.exceptions import (
     CommitOutcomeUnknown,
     HostLost,
     LeaseTimeout,
@@ -20,8 +20,8 @@ from django_raftsqlite.exceptions import (
     OperationalError,
     Unavailable,
 )
+from django_raftsqlite.core.node import host
 from django_raftsqlite.management.text import outcome_of
-from django_raftsqlite.node import host
 from tests.support.nodes import InProcessNodes, eventually, read, write
 
 OLD, NEW = (1, 1), (1, 3)

@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.process import ProcessNode
 from tests.support.nodes import cluster, eventually, write
 
 LIMIT = 1024 * 1024

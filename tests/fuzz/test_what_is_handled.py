@@ -15,13 +15,13 @@ from typing import Any
 import msgpack
 import pytest
 
-from django_raftsqlite.node.api import NOBODY, UNLIMITED, NodeConfig
-from django_raftsqlite.node.attach import wire
-from django_raftsqlite.node.attach import wire as socketpath
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.node.registry import attach_node
-from django_raftsqlite.raft.net.session import Session
-from django_raftsqlite.raft.net.transport import Transport
+from django_raftsqlite.core.node.api import NOBODY, UNLIMITED, NodeConfig
+from django_raftsqlite.core.node.attach import wire
+from django_raftsqlite.core.node.attach import wire as socketpath
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.node.registry import attach_node
+from django_raftsqlite.core.raft.net.session import Session
+from django_raftsqlite.core.raft.net.transport import Transport
 from tests.fuzz.fuzzing import SECONDS, damaged
 from tests.support.nodes import cluster, eventually, read, write
 from tests.support.seeds import choose_seed

@@ -63,9 +63,9 @@ def jobs():
     from django.db.models import F
 
     from django_raftsqlite import locks, notices
-    from django_raftsqlite.dbapi import spool
-    from django_raftsqlite.node import process
-    from django_raftsqlite.node.registry import close_nodes
+    from django_raftsqlite.core.driver import spool
+    from django_raftsqlite.core.node import process
+    from django_raftsqlite.core.node.registry import close_nodes
 
     from .models import Item
 

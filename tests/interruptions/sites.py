@@ -19,10 +19,10 @@ from django.db.models.functions import Now
 
 from django_raftsqlite import dbapi
 from django_raftsqlite.configuration import configure
-from django_raftsqlite.dbapi.locking.pace import JobPace
-from django_raftsqlite.node.api import Urgency
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.node.registry import open_node
+from django_raftsqlite.core.driver.locking.pace import JobPace
+from django_raftsqlite.core.node.api import Urgency
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.node.registry import open_node
 from tests.support.deadlines import scaled
 
 from .models import Item

@@ -9,13 +9,13 @@ from types import FunctionType, SimpleNamespace
 import apsw
 import pytest
 
-from django_raftsqlite.common.interruptions import Event, Future, Semaphore, clear_frames, is_done, try_acquire
-from django_raftsqlite.dbapi.errors import borrowed
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.backends import Backends
-from django_raftsqlite.raft.thread import LoopThread
-from django_raftsqlite.sqlite.determinism.connections import open_for_inspection
-from django_raftsqlite.sqlite.file.readers import ReaderPool
+from django_raftsqlite.core.common.interruptions import Event, Future, Semaphore, clear_frames, is_done, try_acquire
+from django_raftsqlite.core.driver.errors import borrowed
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.backends import Backends
+from django_raftsqlite.core.raft.thread import LoopThread
+from django_raftsqlite.core.sqlite.determinism.connections import open_for_inspection
+from django_raftsqlite.core.sqlite.file.readers import ReaderPool
 from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
 

@@ -17,7 +17,7 @@ _ONCE = ("common.unhooked", "sqlite.determinism.clock", "sqlite.forking", "sqlit
 def _name_in(folder: Path, name: str) -> str:
     """Return a module's name in the package at ``folder``. Older checkouts have fewer subfolders."""
     parts = name.split(".")
-    candidates = (parts, [parts[0], parts[-1]], parts[-1:])
+    candidates = (["core", *parts], parts, [parts[0], parts[-1]], parts[-1:])
     return next(".".join(each) for each in candidates if folder.joinpath(*each).with_suffix(".py").exists())
 
 
@@ -30,7 +30,7 @@ class Checkout:
             self._load(root / PACKAGE)
 
     def __getitem__(self, name: str) -> ModuleType:
-        """Import and return a module by its name within the package, such as ``"raft.storage.log"``."""
+        """Import and return a module by its name within the core, such as ``"raft.storage.log"``."""
         (folder,) = import_module(self.name).__path__
         return import_module(f"{self.name}.{_name_in(Path(folder), name)}")
 
@@ -42,5 +42,5 @@ class Checkout:
         for name in _ONCE:
             theirs = _name_in(folder, name)
             parent, _, child = f"{self.name}.{theirs}".rpartition(".")
-            shared = sys.modules[f"{self.name}.{theirs}"] = import_module(f"{PACKAGE}.{name}")
+            shared = sys.modules[f"{self.name}.{theirs}"] = import_module(f"{PACKAGE}.core.{name}")
             setattr(import_module(parent), child, shared)

@@ -19,9 +19,9 @@ from unittest import mock
 
 import apsw
 
-from django_raftsqlite.raft.config import RaftConfig
-from django_raftsqlite.raft.members import Members
-from django_raftsqlite.raft.storage.log import RaftLog
+from django_raftsqlite.core.raft.config import RaftConfig
+from django_raftsqlite.core.raft.members import Members
+from django_raftsqlite.core.raft.storage.log import RaftLog
 from tests.support.simulation import Simulation
 
 from .applying import Difference

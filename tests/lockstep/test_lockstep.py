@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.raft.member.replica import Replica
-from django_raftsqlite.sqlite.replay.machine import StateMachine
+from django_raftsqlite.core.raft.member.replica import Replica
+from django_raftsqlite.core.sqlite.replay.machine import StateMachine
 from tests.simulation import scenario as scenarios
 from tests.simulation.simulation import run
 from tests.support.simulation import Simulation

@@ -15,7 +15,7 @@ from typing import Any
 from django.db import connection, transaction
 from django.db.models import Q, QuerySet
 
-from django_raftsqlite.sqlite.dry_run.views import View
+from django_raftsqlite.core.sqlite.dry_run.views import View
 
 from .models import Ticket
 

@@ -15,11 +15,11 @@ from django.db import connection, transaction
 from django.db.models import F
 
 from django_raftsqlite import TransactionConflict
-from django_raftsqlite.dbapi import activity
-from django_raftsqlite.dbapi.locking import merging, pace, write_set
-from django_raftsqlite.node.rows import lock_manager, lock_table
-from django_raftsqlite.sqlite.dry_run import touched_rows
-from django_raftsqlite.sqlite.sql.direct_writes import Schema
+from django_raftsqlite.core.driver import activity
+from django_raftsqlite.core.driver.locking import merging, pace, write_set
+from django_raftsqlite.core.node.rows import lock_manager, lock_table
+from django_raftsqlite.core.sqlite.dry_run import touched_rows
+from django_raftsqlite.core.sqlite.sql.direct_writes import Schema
 
 from .models import Product
 

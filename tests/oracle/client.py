@@ -18,11 +18,12 @@ from django.conf import settings
 from django.core.exceptions import ObjectDoesNotExist
 from django.db import Error, IntegrityError, connection, connections, transaction
 
-from django_raftsqlite import LeaseTimeout, TransactionConflict, exceptions
-from django_raftsqlite.dbapi.executor import Executor
-from django_raftsqlite.dbapi.locking.owner import RowLocks
-from django_raftsqlite.dbapi.locking.statements import LockingStatement
-from django_raftsqlite.sqlite import lock_modes
+from django_raftsqlite import LeaseTimeout, TransactionConflict
+from django_raftsqlite.core import exceptions
+from django_raftsqlite.core.driver.executor import Executor
+from django_raftsqlite.core.driver.locking.owner import RowLocks
+from django_raftsqlite.core.driver.locking.statements import LockingStatement
+from django_raftsqlite.core.sqlite import lock_modes
 from tests.support.row_locks import ask_manager
 
 from . import imitations

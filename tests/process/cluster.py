@@ -19,8 +19,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.registry import attach_node
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.registry import attach_node
 from tests.support.deadlines import scaled
 from tests.support.ports import free_ports
 from tests.support.sites import ROOT, Output, Site

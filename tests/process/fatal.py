@@ -11,11 +11,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NoReturn
 
-from django_raftsqlite.node.apply.applier import Applier
-from django_raftsqlite.node.attach import wire
-from django_raftsqlite.raft.driver import RaftDriver
-from django_raftsqlite.raft.storage.log import RaftLog
-from django_raftsqlite.sqlite.replay.machine import StateMachine
+from django_raftsqlite.core.node.apply.applier import Applier
+from django_raftsqlite.core.node.attach import wire
+from django_raftsqlite.core.raft.driver import RaftDriver
+from django_raftsqlite.core.raft.storage.log import RaftLog
+from django_raftsqlite.core.sqlite.replay.machine import StateMachine
 
 
 def die() -> NoReturn:

@@ -15,7 +15,7 @@ from pathlib import Path
 def main(name: str, address: str, peers: str, secret: str) -> None:
     """Host the node until the input ends."""
     from django_raftsqlite import dbapi
-    from django_raftsqlite.node.api import NodeConfig
+    from django_raftsqlite.core.node.api import NodeConfig
 
     config = NodeConfig(name=Path(name), address=address, peers=tuple(peers.split()), secret=secret, timeout=20.0)
     connection = dbapi.connect(config)

@@ -68,7 +68,7 @@ def next_version(folder: Path) -> Path:
     package = folder / "django_raftsqlite"
     shutil.copytree(ROOT / "django_raftsqlite", package, ignore=shutil.ignore_patterns("__pycache__"))
     _edit(package / "__init__.py", r'^__version__ = ".*"$', '__version__ = "99.0.0"')
-    protocol = package / "common" / "protocols.py"
+    protocol = package / "core" / "common" / "protocols.py"
     _edit(
         protocol,
         r"^OLDEST, NEWEST = (\d+), (\d+)$",

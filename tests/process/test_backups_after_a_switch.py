@@ -24,8 +24,8 @@ def raft(line): call_command("raft", *line.split())
 def sql(text): return connection.cursor().execute(text).fetchall()
 """
 OLD_SQLITE = """
-from django_raftsqlite.node import host
-from django_raftsqlite.sqlite.replay import digest
+from django_raftsqlite.core.node import host
+from django_raftsqlite.core.sqlite.replay import digest
 host.sqlite_build, digest.by_key = lambda _: "3.1.4 (abacus, 0)", lambda changeset, _: changeset[::-1]
 sql("CREATE TABLE t(x)")
 raft("backup --nightly 03:00")

@@ -8,7 +8,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from django_raftsqlite.common.encryption import new_key
+from django_raftsqlite.core.common.encryption import new_key
 from tests.fixtures.make import FOLLOW
 from tests.support import setups
 from tests.support.ports import free_ports

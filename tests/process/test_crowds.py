@@ -7,7 +7,7 @@ from concurrent.futures import wait
 import pytest
 
 from django_raftsqlite import __version__
-from django_raftsqlite.sqlite.replay.row_locks import LEASE_MS
+from django_raftsqlite.core.sqlite.replay.row_locks import LEASE_MS
 from tests.support.archives import PREVIOUS, unpacked
 from tests.support.deadlines import scaled
 from tests.support.marks import soak

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.exceptions import OperationalError
-from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.core.exceptions import OperationalError
+from django_raftsqlite.core.node.process import ProcessNode
 from tests.support.forks import fork
 from tests.support.nodes import InProcessNodes, eventually, write
 from tests.support.sites import Site

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.common.encryption import new_key
+from django_raftsqlite.core.common.encryption import new_key
 from tests.support.history import check_lists, report
 from tests.support.marks import soak
 from tests.support.nodes import eventually

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.node.integrity.note import NAME
+from django_raftsqlite.core.node.integrity.note import NAME
 from tests.support.sites import Output
 
 from .chaos import Chaos

@@ -11,8 +11,8 @@ import threading
 
 import pytest
 
-from django_raftsqlite.common.encryption import MAGIC, OPTION, KeyFile, new_key
-from django_raftsqlite.node.log.archive_keys import TURNED_OFF
+from django_raftsqlite.core.common.encryption import MAGIC, OPTION, KeyFile, new_key
+from django_raftsqlite.core.node.log.archive_keys import TURNED_OFF
 from tests.support.nodes import eventually
 from tests.support.object_stores import s3
 from tests.support.pages import DOCS, blocks, commands

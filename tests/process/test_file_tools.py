@@ -20,10 +20,10 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.exceptions import OperationalError
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.sqlite.file import checksums, wal
+from django_raftsqlite.core.exceptions import OperationalError
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.sqlite.file import checksums, wal
 from tests.support.forks import fork, in_child
 from tests.support.nodes import InProcessNodes, eventually, read, write
 from tests.support.seeds import choose_seed

@@ -160,8 +160,8 @@ def test_it_ends_at_a_signal_and_leaves_a_complete_file(tmp_path: Path) -> None:
 def test_what_makes_no_sense_is_refused_before_it_listens(tmp_path: Path, arguments: list[str], said: str) -> None:
     from django.core.management import CommandError
 
+    from django_raftsqlite.core.node.api import NodeConfig
     from django_raftsqlite.management.verbs import http
-    from django_raftsqlite.node.api import NodeConfig
 
     options = {"bind": "127.0.0.1:0", "users": None, "allow_load": None, "advertise": None}
     for name, value in zip(arguments[::2], arguments[1::2], strict=True):

@@ -11,7 +11,7 @@ from contextlib import ExitStack, suppress
 import pyrage
 import pytest
 
-from django_raftsqlite.common.encryption import MAGIC, new_key
+from django_raftsqlite.core.common.encryption import MAGIC, new_key
 from tests.support.nodes import eventually
 from tests.support.ports import free_ports
 from tests.support.seeds import choose_seed

@@ -14,12 +14,17 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.common.encryption import new_key
-from django_raftsqlite.common.protocols import NEWEST
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.apply.attempts import last_attempt
-from django_raftsqlite.node.log.archive_segments import decode_digests, decode_segment, encode_segment, parse_name
-from django_raftsqlite.node.start.recovery import plan_recovery
+from django_raftsqlite.core.common.encryption import new_key
+from django_raftsqlite.core.common.protocols import NEWEST
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.apply.attempts import last_attempt
+from django_raftsqlite.core.node.log.archive_segments import (
+    decode_digests,
+    decode_segment,
+    encode_segment,
+    parse_name,
+)
+from django_raftsqlite.core.node.start.recovery import plan_recovery
 from tests.fixtures.make import (
     AS_POSTGRESQL,
     FOLLOW,

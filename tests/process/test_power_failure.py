@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.node.integrity import note
+from django_raftsqlite.core.node.integrity import note
 
 from .cluster import ClusterNode, RemoteError, Worker, until_accepted
 from .conftest import NewCluster

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from django_raftsqlite import __version__
-from django_raftsqlite.common.protocols import NEWEST
+from django_raftsqlite.core.common.protocols import NEWEST
 from tests.support import setups
 from tests.support.archives import PREVIOUS
 from tests.support.deadlines import scaled

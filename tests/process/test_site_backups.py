@@ -146,8 +146,8 @@ def test_a_row_comes_back_with_what_was_deleted_along_with_it(site):
 def test_the_drill_runs_once_a_week_where_there_is_room_and_status_tells(site, kept):
     night = "backup --nightly 03:00 --drill"
     site(
-        "from django_raftsqlite.node.log import archive_watch",
-        "from django_raftsqlite.node.telemetry import measures",
+        "from django_raftsqlite.core.node.log import archive_watch",
+        "from django_raftsqlite.core.node.telemetry import measures",
         "archive_watch.READ_INTERVAL_SECONDS = measures.DISK_CHECK_INTERVAL_SECONDS = 0",
         "import shutil",
         "usage = shutil.disk_usage",
@@ -232,7 +232,7 @@ def test_a_backup_leaves_the_node_its_reserve(site, kept):
     site(
         "import os, pathlib, shutil",
         "from django_raftsqlite.backups.taking import RESERVE_BYTES",
-        "from django_raftsqlite.sqlite.file import copying",
+        "from django_raftsqlite.core.sqlite.file import copying",
         "from types import SimpleNamespace",
         "connection.cursor().execute('CREATE TABLE noise AS SELECT randomblob(6000000)')",
         "def usage(_):",

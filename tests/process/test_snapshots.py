@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.node.log.snapshot_source import KEEP_SECONDS
+from django_raftsqlite.core.node.log.snapshot_source import KEEP_SECONDS
 
 from .chaos import Chaos
 from .cluster import Cluster, ClusterNode, check_files, wait_until

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.exceptions import HostLost
-from django_raftsqlite.node.registry import attach_node
+from django_raftsqlite.core.exceptions import HostLost
+from django_raftsqlite.core.node.registry import attach_node
 
 from .cluster import Cluster, ClusterNode, RemoteError, check_files, wait_until
 from .conftest import NewCluster

@@ -86,7 +86,7 @@ def main(module: str) -> None:
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format=LOG_FORMAT, force=True)
     logging.getLogger("django_raftsqlite").setLevel(os.environ.get("TEST_LOG_LEVEL", "INFO"))
 
-    from django_raftsqlite.node.registry import close_nodes
+    from django_raftsqlite.core.node.registry import close_nodes
 
     verbs = import_module(module)
     gc.freeze()

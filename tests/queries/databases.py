@@ -18,8 +18,8 @@ from django.db.utils import ConnectionHandler
 from django.test.utils import modify_settings, override_settings
 
 from django_raftsqlite.consistency import used_databases
-from django_raftsqlite.node import api
-from django_raftsqlite.node.registry import close_nodes
+from django_raftsqlite.core.node import api
+from django_raftsqlite.core.node.registry import close_nodes
 from tests.support.postgresql import running_postgresql
 from tests.support.scratch import scratch_folder
 

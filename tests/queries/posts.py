@@ -14,8 +14,8 @@ from django.db.migrations.state import ModelState, ProjectState
 from django.db.models import Q
 from django.test.utils import CaptureQueriesContext, modify_settings, override_settings
 
-from django_raftsqlite.backups.progress import SILENT
-from django_raftsqlite.common.protocols import NEWEST
+from django_raftsqlite.core.common.progress import SILENT
+from django_raftsqlite.core.common.protocols import NEWEST
 from django_raftsqlite.gateway import Gateway
 from django_raftsqlite.postgresql.inverted import catalog, commands, maintenance
 

@@ -15,7 +15,7 @@ from django.db import connection, connections
 from django.db.utils import ConnectionHandler
 from django.test.utils import override_settings
 
-from django_raftsqlite.node.registry import close_nodes
+from django_raftsqlite.core.node.registry import close_nodes
 from django_raftsqlite.validation import check_settings
 from tests.support.projects import block, command
 

@@ -66,7 +66,7 @@ def test_a_process_that_runs_no_checks_refuses_each_fault_until_it_is_silenced(t
     project = site(tmp_path, MODELS)
     settings = f"""{SWITCH}
 DATABASES["old"] = {{"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3"}}
-from django_raftsqlite.sqlite.determinism import stemmer
+from django_raftsqlite.core.sqlite.determinism import stemmer
 stemmer._installed = lambda: "3.0.1"
 """
     silenced = []

@@ -13,8 +13,8 @@ from django.db import OperationalError, models
 from django.db.models import Exists, Func, OuterRef
 from django.db.utils import ConnectionHandler
 
+from django_raftsqlite.core.node.registry import close_nodes
 from django_raftsqlite.gateway import Gateway
-from django_raftsqlite.node.registry import close_nodes
 from django_raftsqlite.postgresql.probing import Trial
 from tests.support import setups
 

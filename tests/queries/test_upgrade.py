@@ -9,7 +9,7 @@ import pytest
 from django.db import models
 from django.db.models import F
 
-from django_raftsqlite.common.protocols import NEWEST
+from django_raftsqlite.core.common.protocols import NEWEST
 from tests.support.nodes import eventually
 
 from .databases import node_that_speaks, value_of

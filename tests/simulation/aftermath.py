@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import apsw
 
-from django_raftsqlite.dbapi.connection import Connection
+from django_raftsqlite.core.driver.connection import Connection
 
 from .clients import SPARE
 from .machine import NEW, OLD, Machine

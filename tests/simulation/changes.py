@@ -6,8 +6,8 @@ from collections import Counter
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from django_raftsqlite.exceptions import DatabaseError, HostLost
-from django_raftsqlite.raft.members import Role
+from django_raftsqlite.core.exceptions import DatabaseError, HostLost
+from django_raftsqlite.core.raft.members import Role
 
 from .scenario import Fault
 

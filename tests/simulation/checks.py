@@ -6,11 +6,11 @@ import hashlib
 from itertools import count, takewhile
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from django_raftsqlite.raft.engine.consensus import payload_of
-from django_raftsqlite.raft.members import Members
-from django_raftsqlite.raft.storage.log import CONFIGURATION
-from django_raftsqlite.sqlite.entry import ItemKind, Outcome, RequestId, Status, decode_entry, without_seen
-from django_raftsqlite.sqlite.replay.parts import decode_part
+from django_raftsqlite.core.raft.engine.consensus import payload_of
+from django_raftsqlite.core.raft.members import Members
+from django_raftsqlite.core.raft.storage.log import CONFIGURATION
+from django_raftsqlite.core.sqlite.entry import ItemKind, Outcome, RequestId, Status, decode_entry, without_seen
+from django_raftsqlite.core.sqlite.replay.parts import decode_part
 from tests.support.row_locks import manager_of
 
 from .lock_invariants import check_locks

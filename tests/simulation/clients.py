@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from django_raftsqlite.dbapi.connection import Connection
-from django_raftsqlite.dbapi.freshness import LOCAL, Freshness, SeenState
-from django_raftsqlite.exceptions import (
+from django_raftsqlite.core.driver.connection import Connection
+from django_raftsqlite.core.driver.freshness import LOCAL, Freshness, SeenState
+from django_raftsqlite.core.exceptions import (
     CommitOutcomeUnknown,
     DatabaseError,
     Error,
@@ -22,11 +22,11 @@ from django_raftsqlite.exceptions import (
     Unavailable,
     WriteAborted,
 )
-from django_raftsqlite.node.integrity.start_gate import MIN_WAIT_SECONDS
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.sqlite.entry import Fence
-from django_raftsqlite.sqlite.replay.locks import LockAction, LockRequest
-from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
+from django_raftsqlite.core.node.integrity.start_gate import MIN_WAIT_SECONDS
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.sqlite.entry import Fence
+from django_raftsqlite.core.sqlite.replay.locks import LockAction, LockRequest
+from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE
 
 from .guests import Share
 from .history import DONE, FAILED, NOTHING, TOKENS, UNKNOWN, Counter

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 import apsw
 
-from django_raftsqlite.node.start.clock_file import NAME as CLOCK_FILE
+from django_raftsqlite.core.node.start.clock_file import NAME as CLOCK_FILE
 
 from .world import Process, World
 

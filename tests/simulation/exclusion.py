@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from django_raftsqlite.dbapi.locking.owner import RowLocks
-from django_raftsqlite.dbapi.read_committed.transaction import ReadCommittedTransaction
-from django_raftsqlite.sqlite.lock_modes import LOCKED, WHOLE
-from django_raftsqlite.sqlite.replay import transactions
+from django_raftsqlite.core.driver.locking.owner import RowLocks
+from django_raftsqlite.core.driver.read_committed.transaction import ReadCommittedTransaction
+from django_raftsqlite.core.sqlite.lock_modes import LOCKED, WHOLE
+from django_raftsqlite.core.sqlite.replay import transactions
 
 from .world import Violation
 

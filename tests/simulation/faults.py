@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import apsw
 
-from django_raftsqlite.node.reads.pacing import LONG_SECONDS
+from django_raftsqlite.core.node.reads.pacing import LONG_SECONDS
 
 from . import versions
 from .disk import VFS_NAME

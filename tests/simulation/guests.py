@@ -6,12 +6,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from django_raftsqlite.exceptions import HostLost, OperationalError, Unavailable
-from django_raftsqlite.node.api import Backend
-from django_raftsqlite.node.attach import wire
-from django_raftsqlite.node.backends import Backends
-from django_raftsqlite.node.cluster.lease import WriteLockRequest
-from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.core.exceptions import HostLost, OperationalError, Unavailable
+from django_raftsqlite.core.node.api import Backend
+from django_raftsqlite.core.node.attach import wire
+from django_raftsqlite.core.node.backends import Backends
+from django_raftsqlite.core.node.cluster.lease import WriteLockRequest
+from django_raftsqlite.core.node.process import ProcessNode
 
 from .machine import Machine
 from .world import Process
@@ -21,7 +21,7 @@ ATTEMPT = 0.05
 
 
 class GuestBackend:
-    """A substitute for :class:`django_raftsqlite.node.attach.client.AttachedNode` that needs no socket."""
+    """A substitute for :class:`django_raftsqlite.core.node.attach.client.AttachedNode` that needs no socket."""
 
     def __init__(self, machine: Machine, guest: Process) -> None:
         assert machine.host is not None

@@ -17,24 +17,24 @@ from unittest import mock
 import apsw
 import pysyncobj.syncobj as library
 
-from django_raftsqlite.common import disks, files, interruptions, priority
-from django_raftsqlite.dbapi import activity
-from django_raftsqlite.dbapi.connection import Connection
+from django_raftsqlite.core.common import disks, files, interruptions, priority
+from django_raftsqlite.core.driver import activity
+from django_raftsqlite.core.driver.connection import Connection
+from django_raftsqlite.core.node import calls, host, process
+from django_raftsqlite.core.node.attach import lease_page
+from django_raftsqlite.core.node.integrity import note, suspect, verification
+from django_raftsqlite.core.node.log import archive, snapshot_source, snapshot_target
+from django_raftsqlite.core.node.start import clock_file
+from django_raftsqlite.core.raft import driver
+from django_raftsqlite.core.raft.engine import holders, pinned
+from django_raftsqlite.core.raft.member import leases
+from django_raftsqlite.core.raft.storage import flatfile
+from django_raftsqlite.core.raft.storage import log as raft_log
+from django_raftsqlite.core.sqlite import free_space
+from django_raftsqlite.core.sqlite.determinism import clock, connections
+from django_raftsqlite.core.sqlite.determinism import vfs as replay_vfs
+from django_raftsqlite.core.sqlite.file import copying, wal
 from django_raftsqlite.gateway import batches
-from django_raftsqlite.node import calls, host, process
-from django_raftsqlite.node.attach import lease_page
-from django_raftsqlite.node.integrity import note, suspect, verification
-from django_raftsqlite.node.log import archive, snapshot_source, snapshot_target
-from django_raftsqlite.node.start import clock_file
-from django_raftsqlite.raft import driver
-from django_raftsqlite.raft.engine import holders, pinned
-from django_raftsqlite.raft.member import leases
-from django_raftsqlite.raft.storage import flatfile
-from django_raftsqlite.raft.storage import log as raft_log
-from django_raftsqlite.sqlite import free_space
-from django_raftsqlite.sqlite.determinism import clock, connections
-from django_raftsqlite.sqlite.determinism import vfs as replay_vfs
-from django_raftsqlite.sqlite.file import copying, wal
 
 from . import disk
 from .clients import leave_to_the_dead
@@ -45,12 +45,12 @@ from .primitives import Threads
 from .world import World
 
 _OUTSIDE = (
-    "raft.thread",
-    "raft.net.transport",
-    "raft.net.session",
-    "raft.net.handshake",
-    "sqlite.forking",
-    "node.start.facts",
+    "core.raft.thread",
+    "core.raft.net.transport",
+    "core.raft.net.session",
+    "core.raft.net.handshake",
+    "core.sqlite.forking",
+    "core.node.start.facts",
 )
 """The modules that are not patched, because each is replaced entirely, is unused, or serves the real process."""
 
@@ -125,7 +125,8 @@ class Log(raft_log.RaftLog):
 def _modules() -> list[ModuleType]:
     package = "django_raftsqlite."
     outside = tuple(package + name for name in _OUTSIDE)
-    layers = tuple(package + name for name in ("dbapi", "node", "raft", "sqlite", "keys", "gateway.batches"))
+    inside = ("dbapi", "core.driver", "core.node", "core.raft", "core.sqlite", "keys", "gateway.batches")
+    layers = tuple(package + name for name in inside)
     return [module for name, module in sorted(sys.modules.items()) if name.startswith(layers) and name not in outside]
 
 

@@ -3,8 +3,8 @@
 from collections import defaultdict
 from itertools import combinations
 
-from django_raftsqlite.node.rows.lock_table import LONG_AGO, HolderState, LockTable
-from django_raftsqlite.sqlite.lock_modes import KEY, LOCKED, SHARED, WHOLE
+from django_raftsqlite.core.node.rows.lock_table import LONG_AGO, HolderState, LockTable
+from django_raftsqlite.core.sqlite.lock_modes import KEY, LOCKED, SHARED, WHOLE
 
 from .world import Violation
 

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from typing import Any
 
-from django_raftsqlite.raft.thread import LoopOwner
+from django_raftsqlite.core.raft.thread import LoopOwner
 
 from .world import Died, World
 
@@ -119,7 +119,7 @@ class Loop:
 
 
 class LoopThread:
-    """A substitute for :class:`django_raftsqlite.raft.thread.LoopThread` that runs as a simulated task."""
+    """A substitute for :class:`django_raftsqlite.core.raft.thread.LoopThread` that runs as a simulated task."""
 
     def __init__(self, world: World, name: str, owner: LoopOwner) -> None:
         self._owner = owner

@@ -9,17 +9,17 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import apsw
 
-from django_raftsqlite.common.protocols import NEWEST
-from django_raftsqlite.exceptions import HostLost
-from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
-from django_raftsqlite.node.host import STOP_TIMEOUT_SECONDS, HostedNode
-from django_raftsqlite.node.threads import Stopped
-from django_raftsqlite.raft.members import Members
-from django_raftsqlite.sqlite.entry import RequestId
-from django_raftsqlite.sqlite.errors import Distrust, NodeFault, NotBatchable
-from django_raftsqlite.sqlite.replay.aborts import Work
-from django_raftsqlite.sqlite.replay.machine import StateMachine
-from django_raftsqlite.sqlite.replay.replacing import Replacer
+from django_raftsqlite.core.common.protocols import NEWEST
+from django_raftsqlite.core.exceptions import HostLost
+from django_raftsqlite.core.node.api import ArchiveConfig, NodeConfig
+from django_raftsqlite.core.node.host import STOP_TIMEOUT_SECONDS, HostedNode
+from django_raftsqlite.core.node.threads import Stopped
+from django_raftsqlite.core.raft.members import Members
+from django_raftsqlite.core.sqlite.entry import RequestId
+from django_raftsqlite.core.sqlite.errors import Distrust, NodeFault, NotBatchable
+from django_raftsqlite.core.sqlite.replay.aborts import Work
+from django_raftsqlite.core.sqlite.replay.machine import StateMachine
+from django_raftsqlite.core.sqlite.replay.replacing import Replacer
 from tests.support.row_locks import held_locks, manager_of
 
 from . import versions

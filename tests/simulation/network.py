@@ -10,11 +10,11 @@ from itertools import chain
 from math import inf
 from typing import Any
 
-from django_raftsqlite.raft.engine.filter import ProtocolViolation
-from django_raftsqlite.raft.net.frames import MAX_FRAME, FrameDecoder, FrameEncoder
-from django_raftsqlite.raft.net.handshake import dials
-from django_raftsqlite.raft.net.session import PeerFault
-from django_raftsqlite.raft.net.transport import Receiver
+from django_raftsqlite.core.raft.engine.filter import ProtocolViolation
+from django_raftsqlite.core.raft.net.frames import MAX_FRAME, FrameDecoder, FrameEncoder
+from django_raftsqlite.core.raft.net.handshake import dials
+from django_raftsqlite.core.raft.net.session import PeerFault
+from django_raftsqlite.core.raft.net.transport import Receiver
 
 from .world import Process, Violation, World
 
@@ -299,7 +299,7 @@ class Session:
 
 
 class Transport:
-    """A substitute for :class:`django_raftsqlite.raft.net.transport.Transport` on the simulated network."""
+    """A substitute for :class:`django_raftsqlite.core.raft.net.transport.Transport` on the simulated network."""
 
     def __init__(self, network: Network, config: Any, identity: Any, receiver: Receiver) -> None:
         process = network.world.process

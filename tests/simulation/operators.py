@@ -18,13 +18,13 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-from django_raftsqlite.common.timing import BOOTSTRAP_DELAY_SECONDS
-from django_raftsqlite.dbapi.connection import Connection
-from django_raftsqlite.exceptions import DatabaseError, HostLost, OperationalError
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.start import recovery
-from django_raftsqlite.raft.net.handshake import Handshake, HandshakeError, Unfit
-from django_raftsqlite.raft.net.history import FACT, committed
+from django_raftsqlite.core.common.timing import BOOTSTRAP_DELAY_SECONDS
+from django_raftsqlite.core.driver.connection import Connection
+from django_raftsqlite.core.exceptions import DatabaseError, HostLost, OperationalError
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.start import recovery
+from django_raftsqlite.core.raft.net.handshake import Handshake, HandshakeError, Unfit
+from django_raftsqlite.core.raft.net.history import FACT, committed
 from tests.support.scratch import scratch_folder
 from tests.support.written import members
 
@@ -584,7 +584,7 @@ class Operators(Simulation):
         return told[0]
 
     def who_answers(self, config: Any, addresses: Collection[str]) -> dict[str, int | None]:
-        """Stand in for :func:`~django_raftsqlite.raft.net.inquiry.who_answers` on the simulated network."""
+        """Stand in for :func:`~django_raftsqlite.core.raft.net.inquiry.who_answers` on the simulated network."""
         found = {}
         for address in addresses:
             transport = self.network.listening.get(address)

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 
 import apsw
 
-from django_raftsqlite.exceptions import OperationalError
-from django_raftsqlite.raft.storage.abort_records import AbortPhase, AbortRecord
-from django_raftsqlite.sqlite.entry import RequestId
-from django_raftsqlite.sqlite.replay.aborts import requests_in
+from django_raftsqlite.core.exceptions import OperationalError
+from django_raftsqlite.core.raft.storage.abort_records import AbortPhase, AbortRecord
+from django_raftsqlite.core.sqlite.entry import RequestId
+from django_raftsqlite.core.sqlite.replay.aborts import requests_in
 
 from .scenario import Fault
 

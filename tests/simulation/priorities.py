@@ -13,8 +13,8 @@ from dataclasses import replace
 from pathlib import Path
 from unittest import mock
 
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.cluster import preference
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.cluster import preference
 from tests.support.scratch import scratch_folder
 
 from . import simulation

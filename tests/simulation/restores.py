@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import apsw
 
-from django_raftsqlite.exceptions import (
+from django_raftsqlite.core.exceptions import (
     CommitOutcomeUnknown,
     HostLost,
     LeaseTimeout,
@@ -18,8 +18,8 @@ from django_raftsqlite.exceptions import (
     Unavailable,
     WriteAborted,
 )
-from django_raftsqlite.sqlite.file.copying import NoSpace, copy_database, layout_of
-from django_raftsqlite.sqlite.replay.restoring import prepare
+from django_raftsqlite.core.sqlite.file.copying import NoSpace, copy_database, layout_of
+from django_raftsqlite.core.sqlite.replay.restoring import prepare
 
 from .guests import Share
 from .history import DONE, FAILED, OPEN, UNKNOWN

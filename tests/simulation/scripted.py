@@ -7,8 +7,8 @@ from contextlib import contextmanager
 from functools import cached_property
 from typing import Any
 
-from django_raftsqlite.dbapi.connection import Connection
-from django_raftsqlite.exceptions import Error
+from django_raftsqlite.core.driver.connection import Connection
+from django_raftsqlite.core.exceptions import Error
 from tests.support.scratch import scratch_folder
 
 from .clients import leave_to_the_dead

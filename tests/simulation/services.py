@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 from django_raftsqlite import keys
 from django_raftsqlite.base import driver_style
-from django_raftsqlite.dbapi.connection import Connection
-from django_raftsqlite.exceptions import CommitOutcomeUnknown, OperationalError
+from django_raftsqlite.core.driver.connection import Connection
+from django_raftsqlite.core.exceptions import CommitOutcomeUnknown, OperationalError
 from django_raftsqlite.gateway.batches import Sender
 
 from .history import DONE, FAILED, UNKNOWN

@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
-from django_raftsqlite.dbapi.connection import Connection
-from django_raftsqlite.exceptions import Error, IntegrityError, LeaseTimeout, TransactionConflict
-from django_raftsqlite.node.rows.lock_manager import TAKEN
-from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
+from django_raftsqlite.core.driver.connection import Connection
+from django_raftsqlite.core.exceptions import Error, IntegrityError, LeaseTimeout, TransactionConflict
+from django_raftsqlite.core.node.rows.lock_manager import TAKEN
+from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
 
 from .history import NOTHING
 from .world import Violation

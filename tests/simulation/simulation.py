@@ -13,17 +13,17 @@ from unittest import mock
 
 import apsw
 
-from django_raftsqlite.dbapi.connection import Connection
-from django_raftsqlite.node import disk_space
-from django_raftsqlite.node import exactly_once as settling
-from django_raftsqlite.node.apply import applier, attempts, reserve, stuck
-from django_raftsqlite.node.log import archive, compaction, snapshot_source
-from django_raftsqlite.node.start import startup
-from django_raftsqlite.node.status import report
-from django_raftsqlite.raft.engine import consensus, progress
-from django_raftsqlite.raft.storage import log
-from django_raftsqlite.sqlite.file import wal
-from django_raftsqlite.sqlite.replay import parts, restoring
+from django_raftsqlite.core.driver.connection import Connection
+from django_raftsqlite.core.node import disk_space
+from django_raftsqlite.core.node import exactly_once as settling
+from django_raftsqlite.core.node.apply import applier, attempts, reserve, stuck
+from django_raftsqlite.core.node.log import archive, compaction, snapshot_source
+from django_raftsqlite.core.node.start import startup
+from django_raftsqlite.core.node.status import report
+from django_raftsqlite.core.raft.engine import consensus, progress
+from django_raftsqlite.core.raft.storage import log
+from django_raftsqlite.core.sqlite.file import wal
+from django_raftsqlite.core.sqlite.replay import parts, restoring
 from tests.support.scratch import scratch_folder
 
 from .aftermath import Aftermath

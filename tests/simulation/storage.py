@@ -11,8 +11,8 @@ from typing import IO, TYPE_CHECKING, Any
 import apsw
 
 from django_raftsqlite.backups.archived_log import Log
-from django_raftsqlite.node.log.archive_segments import BadSegment, SegmentName, decode_segment, parse_name
-from django_raftsqlite.sqlite.replay.machine import StateMachine
+from django_raftsqlite.core.node.log.archive_segments import BadSegment, SegmentName, decode_segment, parse_name
+from django_raftsqlite.core.sqlite.replay.machine import StateMachine
 
 from .checks import hash_payload
 from .world import Process, Violation
@@ -40,7 +40,8 @@ class Write:
 
 
 class Storage:
-    """An :class:`~django_raftsqlite.node.api.ArchiveStore` that all machines share. While ``down``, all calls fail.
+    """An :class:`~django_raftsqlite.core.node.api.ArchiveStore` that all machines share. While ``down``, all calls
+    fail.
 
     ``gaps`` has the first index after each range of entries that an archiver reported as missing from the archive.
     """

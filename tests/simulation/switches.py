@@ -6,49 +6,49 @@ from dataclasses import replace
 from typing import Any
 from unittest import mock
 
-from django_raftsqlite.dbapi.executor import Executor
-from django_raftsqlite.dbapi.pinning import Pins
-from django_raftsqlite.dbapi.read_committed.transaction import ReadCommittedTransaction
-from django_raftsqlite.node.apply import speculation
-from django_raftsqlite.node.apply.applier import Applier
-from django_raftsqlite.node.apply.file_guard import FileGuard
-from django_raftsqlite.node.attach.lease_page import PageWriter
-from django_raftsqlite.node.calls import Calls
-from django_raftsqlite.node.cluster.aborts import Aborts
-from django_raftsqlite.node.cluster.leader import Leader
-from django_raftsqlite.node.cluster.sequencer import Refusal
-from django_raftsqlite.node.integrity import divergence
-from django_raftsqlite.node.integrity.start_gate import ReadGate
-from django_raftsqlite.node.integrity.suspect import SuspectMarker
-from django_raftsqlite.node.integrity.verification import Verification
-from django_raftsqlite.node.log.snapshot_target import SnapshotTarget
-from django_raftsqlite.node.messages.locks import Access
-from django_raftsqlite.node.reads.visibility import Visibility
-from django_raftsqlite.node.rows.ids import IdCounters
-from django_raftsqlite.node.rows.lock_manager import LockManager
-from django_raftsqlite.node.rows.lock_table import Holder, HolderState, LockTable
-from django_raftsqlite.node.rows.recovery import Recovery
-from django_raftsqlite.raft import driver
-from django_raftsqlite.raft.driver import RaftDriver
-from django_raftsqlite.raft.engine import consensus, holders, outbox, progress
-from django_raftsqlite.raft.engine import filter as filters
-from django_raftsqlite.raft.engine.consensus import Consensus
-from django_raftsqlite.raft.engine.filter import Filter
-from django_raftsqlite.raft.member import leases, replica
-from django_raftsqlite.raft.member import membership as changes
-from django_raftsqlite.raft.member.elections import Elections
-from django_raftsqlite.raft.member.installation import Installation
-from django_raftsqlite.raft.member.reads import ReadIndex, ReadRounds
-from django_raftsqlite.raft.member.replica import Replica
-from django_raftsqlite.raft.members import Members
-from django_raftsqlite.raft.storage.abort_records import AbortPhase
-from django_raftsqlite.raft.storage.flatfile import FlatFile
-from django_raftsqlite.raft.storage.log import RaftLog
-from django_raftsqlite.raft.storage.milestones import Milestones
-from django_raftsqlite.sqlite.file.foreign_writes import Watch
-from django_raftsqlite.sqlite.replay import machine
-from django_raftsqlite.sqlite.replay.ledger import Ledger
-from django_raftsqlite.sqlite.replay.machine import StateMachine
+from django_raftsqlite.core.driver.executor import Executor
+from django_raftsqlite.core.driver.pinning import Pins
+from django_raftsqlite.core.driver.read_committed.transaction import ReadCommittedTransaction
+from django_raftsqlite.core.node.apply import speculation
+from django_raftsqlite.core.node.apply.applier import Applier
+from django_raftsqlite.core.node.apply.file_guard import FileGuard
+from django_raftsqlite.core.node.attach.lease_page import PageWriter
+from django_raftsqlite.core.node.calls import Calls
+from django_raftsqlite.core.node.cluster.aborts import Aborts
+from django_raftsqlite.core.node.cluster.leader import Leader
+from django_raftsqlite.core.node.cluster.sequencer import Refusal
+from django_raftsqlite.core.node.integrity import divergence
+from django_raftsqlite.core.node.integrity.start_gate import ReadGate
+from django_raftsqlite.core.node.integrity.suspect import SuspectMarker
+from django_raftsqlite.core.node.integrity.verification import Verification
+from django_raftsqlite.core.node.log.snapshot_target import SnapshotTarget
+from django_raftsqlite.core.node.messages.locks import Access
+from django_raftsqlite.core.node.reads.visibility import Visibility
+from django_raftsqlite.core.node.rows.ids import IdCounters
+from django_raftsqlite.core.node.rows.lock_manager import LockManager
+from django_raftsqlite.core.node.rows.lock_table import Holder, HolderState, LockTable
+from django_raftsqlite.core.node.rows.recovery import Recovery
+from django_raftsqlite.core.raft import driver
+from django_raftsqlite.core.raft.driver import RaftDriver
+from django_raftsqlite.core.raft.engine import consensus, holders, outbox, progress
+from django_raftsqlite.core.raft.engine import filter as filters
+from django_raftsqlite.core.raft.engine.consensus import Consensus
+from django_raftsqlite.core.raft.engine.filter import Filter
+from django_raftsqlite.core.raft.member import leases, replica
+from django_raftsqlite.core.raft.member import membership as changes
+from django_raftsqlite.core.raft.member.elections import Elections
+from django_raftsqlite.core.raft.member.installation import Installation
+from django_raftsqlite.core.raft.member.reads import ReadIndex, ReadRounds
+from django_raftsqlite.core.raft.member.replica import Replica
+from django_raftsqlite.core.raft.members import Members
+from django_raftsqlite.core.raft.storage.abort_records import AbortPhase
+from django_raftsqlite.core.raft.storage.flatfile import FlatFile
+from django_raftsqlite.core.raft.storage.log import RaftLog
+from django_raftsqlite.core.raft.storage.milestones import Milestones
+from django_raftsqlite.core.sqlite.file.foreign_writes import Watch
+from django_raftsqlite.core.sqlite.replay import machine
+from django_raftsqlite.core.sqlite.replay.ledger import Ledger
+from django_raftsqlite.core.sqlite.replay.machine import StateMachine
 
 from .installed import Substitute
 

@@ -9,7 +9,7 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.node.log.archive_fetch import EntryFetcher
+from django_raftsqlite.core.node.log.archive_fetch import EntryFetcher
 
 from .scenario import Fault, Scenario
 from .simulation import run

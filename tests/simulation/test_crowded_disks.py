@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from django_raftsqlite.exceptions import Unavailable
-from django_raftsqlite.node.disk_space import DiskSpace
+from django_raftsqlite.core.exceptions import Unavailable
+from django_raftsqlite.core.node.disk_space import DiskSpace
 
 from .machine import Machine
 from .scenario import Fault

@@ -7,12 +7,12 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.exceptions import LeaseTimeout, TransactionConflict
+from django_raftsqlite.core.exceptions import LeaseTimeout, TransactionConflict
+from django_raftsqlite.core.node import admission
+from django_raftsqlite.core.node.rows.lock_queues import BLOCKING_SECONDS
+from django_raftsqlite.core.sqlite.dry_run.views import VIEW_WAIT_SECONDS, View
+from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT
 from django_raftsqlite.management.text import render_overview
-from django_raftsqlite.node import admission
-from django_raftsqlite.node.rows.lock_queues import BLOCKING_SECONDS
-from django_raftsqlite.sqlite.dry_run.views import VIEW_WAIT_SECONDS, View
-from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT
 
 from . import checks
 from .scripted import scripted

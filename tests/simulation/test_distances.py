@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.raft.member.roundtrips import MAX_TIMEOUT_SECONDS, ROUND_TRIP_FACTOR
+from django_raftsqlite.core.raft.member.roundtrips import MAX_TIMEOUT_SECONDS, ROUND_TRIP_FACTOR
 from tests.support.marks import soak
 from tests.support.simulation import Simulation
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from django_raftsqlite.node.log.compaction import Compaction
-from django_raftsqlite.raft.driver import RaftDriver
+from django_raftsqlite.core.node.log.compaction import Compaction
+from django_raftsqlite.core.raft.driver import RaftDriver
 
 from . import aftermath
 from .aftermath import Aftermath

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from django_raftsqlite.exceptions import IntegrityError, LockLost, TransactionConflict
-from django_raftsqlite.sqlite.entry import Fence
+from django_raftsqlite.core.exceptions import IntegrityError, LockLost, TransactionConflict
+from django_raftsqlite.core.sqlite.entry import Fence
 
 from .scripted import scripted
 from .transactions import OTHER, alone, atomic, results

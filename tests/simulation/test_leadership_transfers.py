@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.raft.engine.consensus import Consensus
+from django_raftsqlite.core.raft.engine.consensus import Consensus
 
 from .scripted import scripted
 

@@ -6,9 +6,9 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.exceptions import LeaseTimeout, TransactionConflict, Unavailable
-from django_raftsqlite.node.cluster.responsiveness import Responsiveness
-from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
+from django_raftsqlite.core.exceptions import LeaseTimeout, TransactionConflict, Unavailable
+from django_raftsqlite.core.node.cluster.responsiveness import Responsiveness
+from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE
 
 from .network import Transport
 from .scripted import scripted

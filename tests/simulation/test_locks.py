@@ -9,7 +9,7 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.sqlite.replay.locks import Locks
+from django_raftsqlite.core.sqlite.replay.locks import Locks
 
 from .scenario import make
 from .simulation import run

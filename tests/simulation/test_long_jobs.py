@@ -7,10 +7,10 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.dbapi import activity
-from django_raftsqlite.dbapi.locking import pace
-from django_raftsqlite.dbapi.locking.write_set import WriteSet
-from django_raftsqlite.exceptions import HostLost, TransactionConflict, Unavailable
+from django_raftsqlite.core.driver import activity
+from django_raftsqlite.core.driver.locking import pace
+from django_raftsqlite.core.driver.locking.write_set import WriteSet
+from django_raftsqlite.core.exceptions import HostLost, TransactionConflict, Unavailable
 
 from .scripted import scripted
 from .transactions import CREATE, FIRST, OTHER, THIRD, alone, atomic, hold, keep_busy, keep_the_write_lock

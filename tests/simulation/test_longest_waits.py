@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 import django_raftsqlite
-from django_raftsqlite.dbapi.waiting.modes import POLICIES, Mode
-from django_raftsqlite.exceptions import LeaseTimeout, OperationalError
-from django_raftsqlite.node.api import NodeConfig
+from django_raftsqlite.core.driver.waiting.modes import POLICIES, Mode
+from django_raftsqlite.core.exceptions import LeaseTimeout, OperationalError
+from django_raftsqlite.core.node.api import NodeConfig
 
 from .scripted import scripted
 from .transactions import FIRST, alone, hold, keep_the_write_lock

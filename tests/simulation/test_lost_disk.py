@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from django_raftsqlite.raft.member.bootstrapping import Bootstrapping
+from django_raftsqlite.core.raft.member.bootstrapping import Bootstrapping
 
 from . import switches
 from .scenario import Fault, Scenario

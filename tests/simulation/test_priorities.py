@@ -6,7 +6,7 @@ from itertools import pairwise
 
 import pytest
 
-from django_raftsqlite.node.cluster import preference
+from django_raftsqlite.core.node.cluster import preference
 from tests.support.marks import soak
 
 from .priorities import LONGEST_WAIT, STEADY, ranked, run

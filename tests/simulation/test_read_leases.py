@@ -9,9 +9,9 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.dbapi.freshness import Freshness
-from django_raftsqlite.exceptions import Unavailable
-from django_raftsqlite.node.cluster.leader import Leader
+from django_raftsqlite.core.driver.freshness import Freshness
+from django_raftsqlite.core.exceptions import Unavailable
+from django_raftsqlite.core.node.cluster.leader import Leader
 
 from .machine import FASTEST, SLOWEST
 from .scripted import scripted

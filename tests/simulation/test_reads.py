@@ -6,9 +6,9 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.node.cluster.leader_client import LeaderClient
-from django_raftsqlite.raft.member.reads import ReadRounds
-from django_raftsqlite.raft.member.replica import Replica
+from django_raftsqlite.core.node.cluster.leader_client import LeaderClient
+from django_raftsqlite.core.raft.member.reads import ReadRounds
+from django_raftsqlite.core.raft.member.replica import Replica
 from tests.support.marks import soak
 
 from .scenario import Fault, Scenario

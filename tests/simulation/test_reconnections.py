@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from django_raftsqlite.exceptions import TransactionConflict
+from django_raftsqlite.core.exceptions import TransactionConflict
 
 from .network import Session
 from .scripted import scripted

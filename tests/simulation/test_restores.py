@@ -10,10 +10,10 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.node.log import archive
-from django_raftsqlite.node.log.archive import Archiver
-from django_raftsqlite.node.log.compaction import Hold
-from django_raftsqlite.sqlite.replay import machine, restoring
+from django_raftsqlite.core.node.log import archive
+from django_raftsqlite.core.node.log.archive import Archiver
+from django_raftsqlite.core.node.log.compaction import Hold
+from django_raftsqlite.core.sqlite.replay import machine, restoring
 
 from .scenario import make
 from .simulation import run

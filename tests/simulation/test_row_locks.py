@@ -6,10 +6,10 @@ import re
 
 import pytest
 
-from django_raftsqlite.common.protocols import LOCK_MANAGER_SINCE
-from django_raftsqlite.exceptions import LeaseTimeout, TransactionConflict, Unavailable
-from django_raftsqlite.node.api import Ended
-from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT
+from django_raftsqlite.core.common.protocols import LOCK_MANAGER_SINCE
+from django_raftsqlite.core.exceptions import LeaseTimeout, TransactionConflict, Unavailable
+from django_raftsqlite.core.node.api import Ended
+from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT
 
 from .scripted import scripted
 from .transactions import (
@@ -174,7 +174,7 @@ def test_rows_stay_held_through_a_stall_of_three_seconds(on_view):
 
 @pytest.mark.parametrize(("other", "survives"), [(SECOND, True), (FIRST, False)])
 def test_under_gevent_a_long_statement_costs_the_locks_only_if_somebody_wants_them(monkeypatch, other, survives):
-    monkeypatch.setattr("django_raftsqlite.dbapi.activity.who_replaced_threads", lambda: "gevent")
+    monkeypatch.setattr("django_raftsqlite.core.driver.activity.who_replaced_threads", lambda: "gevent")
     with scripted() as cluster:
         holder = hold(cluster, cluster.second, FIRST, 1.0, THIRD)
         cluster.second.guests[0].stalled_until = cluster.world.now + 10.0

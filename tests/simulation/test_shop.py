@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.node.rows import lock_manager
+from django_raftsqlite.core.node.rows import lock_manager
 
 from .protections import PROTECTIONS
 from .scenario import Fault, Scenario

@@ -15,8 +15,8 @@ from typing import Any
 import apsw
 import pytest
 
-from django_raftsqlite.raft.storage import log as raft_log
-from django_raftsqlite.raft.storage.log import RaftLog
+from django_raftsqlite.core.raft.storage import log as raft_log
+from django_raftsqlite.core.raft.storage.log import RaftLog
 
 from . import scenario as scenarios
 from .checks import Checks

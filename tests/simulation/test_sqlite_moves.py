@@ -6,11 +6,11 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.exceptions import Error
-from django_raftsqlite.node.apply import attempts, sqlite_move
-from django_raftsqlite.node.apply.confirmation import REPEATED_SECONDS, Confirmation
-from django_raftsqlite.node.integrity import divergence
-from django_raftsqlite.node.log.retention import Maintenance
+from django_raftsqlite.core.exceptions import Error
+from django_raftsqlite.core.node.apply import attempts, sqlite_move
+from django_raftsqlite.core.node.apply.confirmation import REPEATED_SECONDS, Confirmation
+from django_raftsqlite.core.node.integrity import divergence
+from django_raftsqlite.core.node.log.retention import Maintenance
 from django_raftsqlite.status import Demands, obstacles
 from django_raftsqlite.verdict import findings_of
 

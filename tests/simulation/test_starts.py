@@ -7,8 +7,8 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.exceptions import Unavailable
-from django_raftsqlite.node.integrity.start_gate import StartGate
+from django_raftsqlite.core.exceptions import Unavailable
+from django_raftsqlite.core.node.integrity.start_gate import StartGate
 
 from .disk import Disk
 from .scenario import Fault, Scenario

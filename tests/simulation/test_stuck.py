@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from django_raftsqlite.exceptions import WriteAborted
-from django_raftsqlite.node.apply import attempts
-from django_raftsqlite.node.cluster.aborts import Aborts
-from django_raftsqlite.node.status import report
+from django_raftsqlite.core.exceptions import WriteAborted
+from django_raftsqlite.core.node.apply import attempts
+from django_raftsqlite.core.node.cluster.aborts import Aborts
+from django_raftsqlite.core.node.status import report
 
 from . import poisons
 from .scenario import Fault, Scenario

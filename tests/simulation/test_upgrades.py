@@ -9,8 +9,8 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.common.protocols import NEWEST
-from django_raftsqlite.node.protocol import Protocol
+from django_raftsqlite.core.common.protocols import NEWEST
+from django_raftsqlite.core.node.protocol import Protocol
 from tests.support.seeds import SOAK
 
 from .scenario import make

@@ -7,8 +7,8 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.dbapi.freshness import Freshness
-from django_raftsqlite.exceptions import Unavailable
+from django_raftsqlite.core.driver.freshness import Freshness
+from django_raftsqlite.core.exceptions import Unavailable
 from django_raftsqlite.status import Demands, obstacles
 
 from .scenario import Fault
@@ -191,7 +191,7 @@ def not_ready(cluster, **demands):
 
 
 def test_stuck_members_serve_reads_until_one_gets_ahead():
-    with serving() as cluster, mock.patch("django_raftsqlite.node.status.report.COPY_AFTER_SECONDS", 300):
+    with serving() as cluster, mock.patch("django_raftsqlite.core.node.status.report.COPY_AFTER_SECONDS", 300):
         for machine in cluster.machines:
             machine.hindered = True
         cluster.begin(cluster.first, lambda connection: connection.execute(INSERT))

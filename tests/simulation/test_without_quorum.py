@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from django_raftsqlite.exceptions import CommitOutcomeUnknown, Unavailable
-from django_raftsqlite.sqlite.replay.locks import LockAction, LockRequest
+from django_raftsqlite.core.exceptions import CommitOutcomeUnknown, Unavailable
+from django_raftsqlite.core.sqlite.replay.locks import LockAction, LockRequest
 
 from .scripted import scripted
 

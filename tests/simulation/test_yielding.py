@@ -6,12 +6,12 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.dbapi.script import Script
-from django_raftsqlite.dbapi.serializable import SerializableTransaction
-from django_raftsqlite.exceptions import TransactionConflict
-from django_raftsqlite.node.api import Ended
-from django_raftsqlite.sqlite.dry_run.commands import Replay
-from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
+from django_raftsqlite.core.driver.script import Script
+from django_raftsqlite.core.driver.serializable import SerializableTransaction
+from django_raftsqlite.core.exceptions import TransactionConflict
+from django_raftsqlite.core.node.api import Ended
+from django_raftsqlite.core.sqlite.dry_run.commands import Replay
+from django_raftsqlite.core.sqlite.dry_run.speculative import SpeculativeConnection
 from tests.support.row_locks import prefer_the_lease
 
 from .scripted import scripted

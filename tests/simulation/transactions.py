@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
+from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE
 
 ADD = "UPDATE account SET balance = balance + 1 WHERE id = {} RETURNING balance"
 FIRST, SECOND, THIRD, OTHER = map(ADD.format, range(4))

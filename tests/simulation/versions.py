@@ -5,10 +5,10 @@ from __future__ import annotations
 import zlib
 from typing import TYPE_CHECKING, Any
 
-from django_raftsqlite.node import host
-from django_raftsqlite.node.apply.confirmation import Confirmation
-from django_raftsqlite.sqlite.replay.machine import StateMachine
-from django_raftsqlite.sqlite.replay.transactions import TransactionRunner
+from django_raftsqlite.core.node import host
+from django_raftsqlite.core.node.apply.confirmation import Confirmation
+from django_raftsqlite.core.sqlite.replay.machine import StateMachine
+from django_raftsqlite.core.sqlite.replay.transactions import TransactionRunner
 
 from .world import Violation
 

@@ -6,8 +6,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from django_raftsqlite.dbapi.connection import Connection
-from django_raftsqlite.exceptions import CommitOutcomeUnknown, OperationalError
+from django_raftsqlite.core.driver.connection import Connection
+from django_raftsqlite.core.exceptions import CommitOutcomeUnknown, OperationalError
 from tests.support.written import LAST, TABLE, WRITE, Written, listed, members
 
 from .world import Violation

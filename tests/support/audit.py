@@ -18,9 +18,9 @@ from pysyncobj.journal import MemoryJournal
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-from django_raftsqlite.raft.config import RaftConfig
-from django_raftsqlite.raft.engine.filter import ANSWERS, REQUESTS
-from django_raftsqlite.raft.member.replica import Replica
+from django_raftsqlite.core.raft.config import RaftConfig
+from django_raftsqlite.core.raft.engine.filter import ANSWERS, REQUESTS
+from django_raftsqlite.core.raft.member.replica import Replica
 from tests.support.simulation import BreakableLog
 
 Message = dict[str, Any]

@@ -6,8 +6,8 @@ import io
 from unittest.mock import patch
 
 from django_raftsqlite.backups.manifest import Manifest
+from django_raftsqlite.core.node.api import NodeConfig
 from django_raftsqlite.management.commands import raft
-from django_raftsqlite.node.api import NodeConfig
 
 MANIFEST = Manifest(
     file="default-20261120T140300Z-7-aaaa.sqlite3",

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.common import clock
+from django_raftsqlite.core.common import clock
 
 patches = pytest.MonkeyPatch()
 """The patches that install the test's clocks. tests/conftest.py undoes the patches after each test."""

@@ -12,10 +12,10 @@ from unittest import mock
 
 import msgpack
 
-from django_raftsqlite.common.protocols import NEWEST
-from django_raftsqlite.exceptions import LeaseTimeout, LockLost, OperationalError, Unavailable
-from django_raftsqlite.node.admission import AdmissionControl
-from django_raftsqlite.node.api import (
+from django_raftsqlite.core.common.protocols import NEWEST
+from django_raftsqlite.core.exceptions import LeaseTimeout, LockLost, OperationalError, Unavailable
+from django_raftsqlite.core.node.admission import AdmissionControl
+from django_raftsqlite.core.node.api import (
     NOBODY,
     UNLIMITED,
     Author,
@@ -28,11 +28,11 @@ from django_raftsqlite.node.api import (
     Urgency,
     Yields,
 )
-from django_raftsqlite.node.messages.locks import ANY_TABLE, Access
-from django_raftsqlite.node.rows.lock_manager import LockManager
-from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
-from django_raftsqlite.sqlite.dry_run.views import ViewPool
-from django_raftsqlite.sqlite.entry import (
+from django_raftsqlite.core.node.messages.locks import ANY_TABLE, Access
+from django_raftsqlite.core.node.rows.lock_manager import LockManager
+from django_raftsqlite.core.sqlite.dry_run.speculative import SpeculativeConnection
+from django_raftsqlite.core.sqlite.dry_run.views import ViewPool
+from django_raftsqlite.core.sqlite.entry import (
     Answer,
     Base,
     Entry,
@@ -49,11 +49,11 @@ from django_raftsqlite.sqlite.entry import (
     encode_entry,
     with_seen,
 )
-from django_raftsqlite.sqlite.errors import StatementError
-from django_raftsqlite.sqlite.file.readers import ReaderPool
-from django_raftsqlite.sqlite.replay.locks import LockRequest, SentLockRequest
-from django_raftsqlite.sqlite.replay.machine import StateMachine
-from django_raftsqlite.sqlite.replay.write_sets import lock_state_item
+from django_raftsqlite.core.sqlite.errors import StatementError
+from django_raftsqlite.core.sqlite.file.readers import ReaderPool
+from django_raftsqlite.core.sqlite.replay.locks import LockRequest, SentLockRequest
+from django_raftsqlite.core.sqlite.replay.machine import StateMachine
+from django_raftsqlite.core.sqlite.replay.write_sets import lock_state_item
 from tests.support.entries import encode_transaction
 
 SQLITE_CONSTRAINT_FOREIGNKEY = 787
@@ -82,7 +82,7 @@ class DirectWatcher:
 
 
 class DirectNode:
-    """A :class:`~django_raftsqlite.node.api.Node` of a state machine, a speculative connection and a lock.
+    """A :class:`~django_raftsqlite.core.node.api.Node` of a state machine, a speculative connection and a lock.
 
     This class serves tests of the layers above a node. Every write is applied before the call returns, and every
     failure is deterministic.
@@ -343,7 +343,7 @@ class DirectNode:
 
 
 class DirectSession:
-    """A :class:`~django_raftsqlite.node.api.WriteSession` on the node's speculative connection."""
+    """A :class:`~django_raftsqlite.core.node.api.WriteSession` on the node's speculative connection."""
 
     def __init__(
         self,

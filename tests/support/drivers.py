@@ -9,10 +9,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, TypeVar
 
-from django_raftsqlite.node.start.agreement import differences
-from django_raftsqlite.raft.config import RaftConfig, RaftView
-from django_raftsqlite.raft.delivery import Listener
-from django_raftsqlite.raft.driver import RaftDriver
+from django_raftsqlite.core.node.start.agreement import differences
+from django_raftsqlite.core.raft.config import RaftConfig, RaftView
+from django_raftsqlite.core.raft.delivery import Listener
+from django_raftsqlite.core.raft.driver import RaftDriver
 
 from .deadlines import scaled
 from .ports import free_ports

@@ -20,12 +20,12 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from django_raftsqlite.common.addresses import split_address
-from django_raftsqlite.raft.config import RaftConfig
-from django_raftsqlite.raft.member.admission import cluster_id
-from django_raftsqlite.raft.net.frames import FrameEncoder
-from django_raftsqlite.raft.net.handshake import Handshake, Identity
-from django_raftsqlite.raft.net.transport import Receiver, Transport
+from django_raftsqlite.core.common.addresses import split_address
+from django_raftsqlite.core.raft.config import RaftConfig
+from django_raftsqlite.core.raft.member.admission import cluster_id
+from django_raftsqlite.core.raft.net.frames import FrameEncoder
+from django_raftsqlite.core.raft.net.handshake import Handshake, Identity
+from django_raftsqlite.core.raft.net.transport import Receiver, Transport
 
 from .deadlines import scaled
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgpack
 
-from django_raftsqlite.sqlite.entry import LoggedTransaction, statement_to_builtins, transaction_head
+from django_raftsqlite.core.sqlite.entry import LoggedTransaction, statement_to_builtins, transaction_head
 
 
 def encode_transaction(transaction: LoggedTransaction) -> bytes:

@@ -34,7 +34,7 @@ IMPORTED = [
     "django.core.management.commands.migrate",
     "django_raftsqlite.base",
     "django_raftsqlite.management.commands.raft",
-    "django_raftsqlite.node.host",
+    "django_raftsqlite.core.node.host",
 ]
 _COMMAND = re.compile(
     r"(?P<flags>(?:-u |-W error |-X faulthandler )*)"

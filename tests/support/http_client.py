@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from wsgiref.util import FileWrapper
 
+from django_raftsqlite.core.node.api import NodeConfig
 from django_raftsqlite.http.api import Api
 from django_raftsqlite.http.users import Users
 from django_raftsqlite.http.wsgi import application
-from django_raftsqlite.node.api import NodeConfig
 
 ANYONE = Path(__file__).with_name("anyone.json")
 """A users file that grants everything without a login."""

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.node import host
+from django_raftsqlite.core.node import host
 
 from .nodes import InProcessNodes, eventually, read, write
 

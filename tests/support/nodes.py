@@ -8,12 +8,12 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from django_raftsqlite.common.clock import monotonic
-from django_raftsqlite.common.protocols import REFERENCE_SINCE
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.host import HostedNode
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.sqlite.entry import Result, Statement
+from django_raftsqlite.core.common.clock import monotonic
+from django_raftsqlite.core.common.protocols import REFERENCE_SINCE
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.host import HostedNode
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.sqlite.entry import Result, Statement
 
 from .deadlines import scaled
 from .ports import free_ports

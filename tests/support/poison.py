@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from django_raftsqlite.sqlite.replay.transactions import TransactionRunner
+from django_raftsqlite.core.sqlite.replay.transactions import TransactionRunner
 
 POISON = "INSERT INTO t VALUES ('poison')"
 

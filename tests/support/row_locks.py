@@ -5,8 +5,8 @@ from __future__ import annotations
 from concurrent.futures import Future
 from unittest import mock
 
-from django_raftsqlite.dbapi.read_committed.transaction import ReadCommittedTransaction
-from django_raftsqlite.node.rows.lock_table import LockTable
+from django_raftsqlite.core.driver.read_committed.transaction import ReadCommittedTransaction
+from django_raftsqlite.core.node.rows.lock_table import LockTable
 from tests.support.deadlines import scaled
 
 

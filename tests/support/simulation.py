@@ -17,11 +17,11 @@ from typing import Any
 import msgpack
 import pysyncobj.syncobj
 
-from django_raftsqlite.raft.config import RaftConfig
-from django_raftsqlite.raft.member.admission import CLUSTER
-from django_raftsqlite.raft.member.replica import Replica
-from django_raftsqlite.raft.members import ChangeRefused, Members
-from django_raftsqlite.raft.storage.log import LogFault, RaftLog
+from django_raftsqlite.core.raft.config import RaftConfig
+from django_raftsqlite.core.raft.member.admission import CLUSTER
+from django_raftsqlite.core.raft.member.replica import Replica
+from django_raftsqlite.core.raft.members import ChangeRefused, Members
+from django_raftsqlite.core.raft.storage.log import LogFault, RaftLog
 
 
 class PowerCut(Exception):

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import apsw
 
-from django_raftsqlite.raft.members import Members
-from django_raftsqlite.raft.storage.flatfile import records
+from django_raftsqlite.core.raft.members import Members
+from django_raftsqlite.core.raft.storage.flatfile import records
 
 from .scratch import scratch_folder
 

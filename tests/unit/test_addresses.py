@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from django_raftsqlite.common.addresses import parse_address, split_address
+from django_raftsqlite.core.common.addresses import parse_address, split_address
 
 
 @pytest.mark.parametrize("address", ["", "host", ":1", "host:", "host:0", "host:65536", "host:x", "host:-1", "[]:5"])

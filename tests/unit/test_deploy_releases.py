@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.common.protocols import NEWEST
+from django_raftsqlite.core.common.protocols import NEWEST
 from django_raftsqlite.management.deploy_steps.commands import Failure
 from django_raftsqlite.management.deploy_steps.machine import Machine
 from django_raftsqlite.management.deploy_steps.service import Service

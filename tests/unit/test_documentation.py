@@ -20,9 +20,9 @@ from django.core.management.base import CommandError
 
 from django_raftsqlite.configuration import archive, given
 from django_raftsqlite.configuration.values import DEFAULTS
+from django_raftsqlite.core.node.api import TLSFiles
+from django_raftsqlite.core.sqlite.sql import pragmas
 from django_raftsqlite.management.commands import raft, runcluster
-from django_raftsqlite.node.api import TLSFiles
-from django_raftsqlite.sqlite.sql import pragmas
 
 ROOT = Path(__file__).parents[2]
 TESTS = ROOT / "tests"
@@ -129,7 +129,7 @@ def test_every_cross_reference_in_the_source_names_something_that_is_there() -> 
 
 CORE_FOLDERS = [
     str(path.parent.relative_to(ROOT / "django_raftsqlite"))
-    for layer in ("dbapi", "node", "raft", "sqlite")
+    for layer in ("core/driver", "core/node", "core/raft", "core/sqlite")
     for path in sorted((ROOT / "django_raftsqlite" / layer).rglob("__init__.py"))
 ]
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.common import files
+from django_raftsqlite.core.common import files
 
 
 @pytest.fixture(autouse=True, params=[0o000, 0o077])

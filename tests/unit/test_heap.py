@@ -7,7 +7,7 @@ import platform
 import psutil
 import pytest
 
-from django_raftsqlite.common import memory
+from django_raftsqlite.core.common import memory
 
 MB = 10**6
 

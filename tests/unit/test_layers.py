@@ -178,7 +178,7 @@ def test_the_gateway_knows_no_service() -> None:
         ("cache/x.py", "from .. import dbapi"),
         ("cache/x.py", "from ..sqlite.text import quoted"),
         ("http/x.py", "from ..sqlite.tables import load_state"),
-        ("jobs/x.py", "from django_raftsqlite.node.api import Node"),
+        ("jobs/x.py", "from django_raftsqlite.core.node.api import Node"),
         ("jobs/x.py", "cursor.execute('SELECT time FROM _raftsqlite_state')"),
         ("locks.py", "connection.connection.fences = ()"),
         ("notices.py", "from .status import node_of"),

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from django_raftsqlite.common import logs
-from django_raftsqlite.common.interruptions import interruptible
+from django_raftsqlite.core.common import logs
+from django_raftsqlite.core.common.interruptions import interruptible
 from tests.support.nodes import eventually
 
 logger = logging.getLogger("django_raftsqlite.node")

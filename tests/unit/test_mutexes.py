@@ -1,4 +1,6 @@
-"""No code takes a mutex in a way that a signal or a fork can leave it locked. See ``common/interruptions.py``."""
+"""No code takes a mutex in a way that a signal or a fork can leave it locked. See
+``core/common/interruptions.py``.
+"""
 
 import ast
 from pathlib import Path
@@ -14,24 +16,24 @@ UNSAFE = {
 }
 MUTEX_NAMES = ("mutex", "lock", "opening", "turns", "changed", "working", "head")
 EXEMPT = {
-    "common/interruptions.py": "it has the safe ways",
-    "common/properties.py": "it has the safe way",
+    "core/common/interruptions.py": "it has the safe ways",
+    "core/common/properties.py": "it has the safe way",
     "management/": "a command that is interrupted ends",
 }
 EXEMPT_FUNCTIONS = {
-    "dbapi/transaction.py _yield_if_idle": "the watcher's thread",
-    "dbapi/reading.py free_snapshots": "the thread that watches snapshots",
-    "node/apply/applier.py _wait": "the apply thread",
-    "node/apply/applier.py wake": "the loop thread",
-    "node/apply/speculation.py _mutex_in_time": "on_interruption() releases it",
-    "node/apply/speculation.py _preempting": "on_interruption() releases it",
-    "node/apply/speculation.py reserve": "the loop thread",
-    "node/backends.py _host_or_attach": "a FolderLock",
-    "node/cluster/lease.py next_to_yield": "the watcher's thread",
-    "node/start/recovery.py _stopped": "a FolderLock",
-    "sqlite/forking.py _before": "the hook after the fork releases it",
-    "node/threads.py __init__": "a Signal is no mutex",
-    "node/threads.py wait": "a Signal is no mutex",
+    "core/driver/transaction.py _yield_if_idle": "the watcher's thread",
+    "core/driver/reading.py free_snapshots": "the thread that watches snapshots",
+    "core/node/apply/applier.py _wait": "the apply thread",
+    "core/node/apply/applier.py wake": "the loop thread",
+    "core/node/apply/speculation.py _mutex_in_time": "on_interruption() releases it",
+    "core/node/apply/speculation.py _preempting": "on_interruption() releases it",
+    "core/node/apply/speculation.py reserve": "the loop thread",
+    "core/node/backends.py _host_or_attach": "a FolderLock",
+    "core/node/cluster/lease.py next_to_yield": "the watcher's thread",
+    "core/node/start/recovery.py _stopped": "a FolderLock",
+    "core/sqlite/forking.py _before": "the hook after the fork releases it",
+    "core/node/threads.py __init__": "a Signal is no mutex",
+    "core/node/threads.py wait": "a Signal is no mutex",
 }
 
 

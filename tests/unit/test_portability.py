@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 import django_raftsqlite
-from django_raftsqlite.common import files
-from django_raftsqlite.node.attach import wire
-from django_raftsqlite.raft.storage.log import RaftLog
-from django_raftsqlite.sqlite.determinism.connections import open_writer
+from django_raftsqlite.core.common import files
+from django_raftsqlite.core.node.attach import wire
+from django_raftsqlite.core.raft.storage.log import RaftLog
+from django_raftsqlite.core.sqlite.determinism.connections import open_writer
 
 PACKAGE = Path(django_raftsqlite.__file__).parent
 
@@ -73,7 +73,7 @@ def test_no_module_syncs_on_its_own_or_sends_a_file_to_a_file() -> None:
     calls = re.compile(r"\bos\.(fsync|fdatasync|sendfile)\b")
     found = [str(path.relative_to(PACKAGE)) for path in PACKAGE.rglob("*.py") if calls.search(path.read_text())]
     # The steps of deploy.sh run on Linux only, and without this package.
-    assert sorted(found) == ["common/files.py", "management/deploy_steps/files.py"]
+    assert sorted(found) == ["core/common/files.py", "management/deploy_steps/files.py"]
 
 
 @pytest.mark.parametrize("proc", [True, False], ids=["with /proc", "without /proc"])

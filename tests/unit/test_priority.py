@@ -5,8 +5,8 @@ from math import inf
 
 import pytest
 
-from django_raftsqlite.common import priority
-from django_raftsqlite.common.priority import (
+from django_raftsqlite.core.common import priority
+from django_raftsqlite.core.common.priority import (
     MAX_WAIT_SECONDS,
     NAP_INTERVAL_SECONDS,
     PAUSE_SECONDS,

@@ -1,7 +1,7 @@
 """The relations between the timers, on which the manual's promises rest."""
 
-from django_raftsqlite.common import timing
-from django_raftsqlite.node.api import NodeConfig
+from django_raftsqlite.core.common import timing
+from django_raftsqlite.core.node.api import NodeConfig
 
 
 def test_row_locks_survive_a_stall_that_begins_just_before_a_renewal():

@@ -13,8 +13,8 @@ import pytest
 
 import django_raftsqlite
 from django_raftsqlite import dbapi
-from django_raftsqlite.common.unhooked import UnhookedConnection
-from django_raftsqlite.sqlite.file.copying import copy_database
+from django_raftsqlite.core.common.unhooked import UnhookedConnection
+from django_raftsqlite.core.sqlite.file.copying import copy_database
 
 ROOT = Path(django_raftsqlite.__file__).parent
 

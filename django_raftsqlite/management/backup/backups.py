@@ -20,14 +20,14 @@ from ...backups.keeping import NoBackup, find_backups, prune
 from ...backups.manifest import Manifest
 from ...backups.ownership import Owner, OwnerDescription, owner_of
 from ...backups.places import Folder, Place, PlaceError, storage_place
-from ...backups.progress import Progress
 from ...backups.restoring import TIMEOUT_SECONDS, Ready, RestoreFailed, is_empty
 from ...backups.taking import BackupFailed
 from ...backups.times import parse_recovery_target
 from ...cache.restores import caches_to_empty, empty_caches
 from ...checks.compatibility import mismatches
-from ...common.encryption import UnusableKey
-from ...exceptions import Error
+from ...core.common.encryption import UnusableKey
+from ...core.common.progress import Progress
+from ...core.exceptions import Error
 from ...storage.history import group_storages
 from ..arguments import add_timeout
 from ..context import Context

@@ -13,9 +13,9 @@ from django.db import Error
 from ...backups.drill import Drill, Passed
 from ...backups.keeping import STAMP, find_backups
 from ...backups.places import Place
-from ...common import files, wording
+from ...core.common import files, wording
+from ...core.node.log.archive_watch import drill_note
 from ...locks import lock
-from ...node.log.archive_watch import drill_note
 from ..context import Context
 from .backups import backup_errors, owner_for, progress_for
 from .nightly import LOCK_WAIT_SECONDS, archived_aliases

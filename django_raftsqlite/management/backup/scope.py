@@ -12,10 +12,10 @@ from django.core.management.base import CommandError
 
 from ...backups.manifest import SUFFIX
 from ...backups.places import Folder, Place
-from ...common.encryption import KeyFile
 from ...configuration.purposes import only_caches
-from ...node.log.archive_segments import ROOT
-from ...sqlite.file.recognition import explain_non_database
+from ...core.common.encryption import KeyFile
+from ...core.node.log.archive_segments import ROOT
+from ...core.sqlite.file.recognition import explain_non_database
 from ...status import aliases
 from ..context import Context, configuration_of
 from .backups import named_path, stored_place

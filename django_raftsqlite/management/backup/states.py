@@ -21,10 +21,10 @@ from ...backups.ownership import Owner, OwnerDescription
 from ...backups.places import Place
 from ...backups.point_in_time import NEWEST, Kept, Target, replay, time_of, written
 from ...backups.restoring import TIMEOUT_SECONDS, fetch_backup
-from ...common.encryption import UnusableKey
-from ...common.properties import cached_property
-from ...common.wording import seconds
-from ...node.registry import hosted_status, open_node
+from ...core.common.encryption import UnusableKey
+from ...core.common.properties import cached_property
+from ...core.common.wording import seconds
+from ...core.node.registry import hosted_status, open_node
 from ..context import Context
 from .backups import owner_for, progress_for
 from .scope import archive_beside, key_for, source

@@ -14,9 +14,9 @@ from django.core.management.base import CommandError
 from django.core.management.commands.migrate import Command as DjangoCommand
 from django.db import DEFAULT_DB_ALIAS, Error, connections
 
-from ...backups.progress import Progress
 from ...checks.migrations import before_migrating, of_tables
-from ...common.wording import escape_unencodable
+from ...core.common.progress import Progress
+from ...core.common.wording import escape_unencodable
 from ...migrating.advice import advice_for, announcer
 from ...migrating.locking import WAIT_SECONDS, turn_of_command
 from ...migrating.skipping import skipped_in

@@ -11,7 +11,7 @@ from django.core.management.base import BaseCommand, CommandError, DjangoHelpFor
 from django.db import DEFAULT_DB_ALIAS
 
 from ... import __version__
-from ...common.wording import escape_unencodable
+from ...core.common.wording import escape_unencodable
 from ..context import Context
 
 GROUPS = {

@@ -22,16 +22,16 @@ from django.utils.autoreload import get_child_arguments
 from django.utils.termcolors import colorize
 
 from ...assessing.sources import shown
-from ...common.clock import monotonic
-from ...common.wording import escape_unencodable
 from ...configuration import configure
 from ...configuration.environment import MERGED, environment_variable, merge, read_environment
 from ...configuration.following import followed_by
 from ...configuration.purposes import holds_models
 from ...configuration.setups import with_setups
-from ...exceptions import OperationalError
-from ...node.api import NodeConfig
-from ...node.registry import hosted_status
+from ...core.common.clock import monotonic
+from ...core.common.wording import escape_unencodable
+from ...core.exceptions import OperationalError
+from ...core.node.api import NodeConfig
+from ...core.node.registry import hosted_status
 from ...status import aliases as our_aliases
 from ..context import command_errors
 from ..local.cluster import LOOPBACK, ClusterError, PlannedNode, plan_cluster, require_free_ports

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 from django.core.management.base import CommandError
 
-from django_raftsqlite.common import files
-from django_raftsqlite.common.addresses import parse_address
+from django_raftsqlite.core.common import files
+from django_raftsqlite.core.common.addresses import parse_address
 
 if TYPE_CHECKING:
     from cryptography import x509

@@ -13,9 +13,9 @@ from pathlib import Path
 
 from django.core.management.base import CommandError
 
-from ...common import files
-from ...common.encryption import KeyFile, UnusableKey, new_key
-from ...common.wording import listed
+from ...core.common import files
+from ...core.common.encryption import KeyFile, UnusableKey, new_key
+from ...core.common.wording import listed
 from .certificates import AUTHORITY_DAYS, MEMBER_DAYS, file_stem, init_authority, issue_certificate
 from .site_plan import BACKUP_KEY, BODY_LIMIT, STATIC_URL, Plan, checked_host
 

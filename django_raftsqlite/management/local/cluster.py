@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from django_raftsqlite.common import files
+from django_raftsqlite.core.common import files
 
 LOOPBACK = "127.0.0.1"
 HIGHEST_PORT = 65535

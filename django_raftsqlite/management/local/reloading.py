@@ -13,7 +13,7 @@ from django.apps import apps
 from django.urls import get_resolver
 from django.utils.autoreload import StatReloader, autoreload_started
 
-from ...common.shortages import outlives_shortages
+from ...core.common.shortages import outlives_shortages
 
 SETTLE_SECONDS = 0.3
 

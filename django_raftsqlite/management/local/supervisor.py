@@ -8,8 +8,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from math import inf
 
-from ...common.clock import monotonic
-from ...common.shortages import outlives_shortages
+from ...core.common.clock import monotonic
+from ...core.common.shortages import outlives_shortages
 from ..processes.child import Child, Program, describe_exit
 from ..processes.children import Children
 

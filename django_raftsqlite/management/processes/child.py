@@ -16,7 +16,7 @@ from importlib.resources import files
 from pathlib import Path
 from typing import IO
 
-from ...common.clock import monotonic
+from ...core.common.clock import monotonic
 from . import process_group
 
 GUARD = Path(str(files("django_raftsqlite.management") / "guard.py"))

@@ -7,7 +7,7 @@ import selectors
 from collections.abc import Callable
 from contextlib import suppress
 
-from ...common.clock import monotonic
+from ...core.common.clock import monotonic
 from .child import Child, Program, describe_exit
 
 SETTLED_SECONDS = 10.0

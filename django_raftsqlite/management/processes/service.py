@@ -9,7 +9,7 @@ import socket
 from contextlib import suppress
 from types import FrameType
 
-from ...common.clock import monotonic
+from ...core.common.clock import monotonic
 
 WAKE_INTERVAL_SECONDS = 0.25
 """A waiting main thread runs no handler if the signal reached another thread, so it wakes up this often."""

@@ -15,8 +15,8 @@ from typing import Any
 
 from django.core.management.base import CommandError
 
-from ...common.clock import monotonic
-from ...node.api import NodeConfig
+from ...core.common.clock import monotonic
+from ...core.node.api import NodeConfig
 from .served import Outcome
 
 NAME = "serve.json"

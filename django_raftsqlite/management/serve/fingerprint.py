@@ -17,9 +17,9 @@ from django.conf import settings
 from django.db import connections
 
 from ...backups.places import OpenStorage
-from ...common.unhooked import UnhookedConnection
-from ...sqlite.determinism.functions import FunctionRegistry, Registrar
-from ...sqlite.determinism.stemmer import stemmer_version
+from ...core.common.unhooked import UnhookedConnection
+from ...core.sqlite.determinism.functions import FunctionRegistry, Registrar
+from ...core.sqlite.determinism.stemmer import stemmer_version
 from ...status import aliases
 from ..context import configuration_of
 

@@ -12,11 +12,11 @@ from django.core.management.base import CommandError
 from django.db import connections
 
 from ...checks.settings import wrong_offset
-from ...common.clock import monotonic
 from ...configuration.following import followed_by
-from ...exceptions import OperationalError
-from ...node.api import NodeConfig
-from ...node.registry import close_node, find_node, open_node
+from ...core.common.clock import monotonic
+from ...core.exceptions import OperationalError
+from ...core.node.api import NodeConfig
+from ...core.node.registry import close_node, find_node, open_node
 from ...status import aliases as all_aliases
 from ..context import configuration_of
 

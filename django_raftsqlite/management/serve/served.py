@@ -11,8 +11,8 @@ from dataclasses import dataclass
 
 from django.db import OperationalError
 
-from ...common.clock import monotonic
-from ...node.telemetry.releases import installed_release, is_outdated
+from ...core.common.clock import monotonic
+from ...core.node.telemetry.releases import installed_release, is_outdated
 from ...status import aliases, has_leader, node_status
 from ..processes.child import Child, Service, ServiceChild, describe_exit
 from ..processes.children import Children

@@ -1,4 +1,6 @@
-"""``manage.py raft abort`` aborts a request that no member in reach can apply; see ``node/cluster/aborts.py``."""
+"""``manage.py raft abort`` aborts a request that no member in reach can apply; see
+``core/node/cluster/aborts.py``.
+"""
 
 from __future__ import annotations
 
@@ -6,10 +8,10 @@ import time
 
 from django.core.management.base import CommandError
 
-from ...common.clock import monotonic
-from ...node.attach.client import AttachedNode
-from ...node.start.recovery import refusal
-from ...node.status_types import UndecidedStatus
+from ...core.common.clock import monotonic
+from ...core.node.attach.client import AttachedNode
+from ...core.node.start.recovery import refusal
+from ...core.node.status_types import UndecidedStatus
 from ..arguments import Verbs, add_database, add_timeout
 from ..context import Context, user_name
 

@@ -9,10 +9,10 @@ from django.db import Error, connections
 
 from ...backups.taking import stop_encrypting, take_backup
 from ...consistency import reads
-from ...node.log.archive_keys import NOTE
+from ...core.node.log.archive_keys import NOTE
+from ...core.sqlite.service_tables import CHANGES
 from ...postgresql.marker import look_up
 from ...postgresql.plain_sqlite import SCHEMA, try_schema
-from ...sqlite.service_tables import CHANGES
 from ...status import aliases
 from ..arguments import ARCHIVED, Verbs, add_database
 from ..backup import drills, nightly

@@ -34,9 +34,9 @@ from ...copying.copy import Copy
 from ...copying.differences import differences
 from ...copying.engines import CopyFailed, Engine, Postgresql, Sqlite
 from ...copying.plan import Plan
+from ...core.sqlite.determinism.connections import open_reader, open_writer
+from ...core.sqlite.file.copying import copy_database
 from ...gateway.connections import serializable
-from ...sqlite.determinism.connections import open_reader, open_writer
-from ...sqlite.file.copying import copy_database
 from ...status import aliases
 from ..arguments import Verbs, add_settings
 from ..backup.backups import Replacement, add_replacing, backup_errors, confirm, progress_for, replace_contents

@@ -11,9 +11,9 @@ from urllib.parse import urlsplit
 
 from django.core.management.base import CommandError
 
-from ...common.addresses import is_loopback, parse_address, with_port
-from ...exceptions import OperationalError
-from ...node.registry import open_node
+from ...core.common.addresses import is_loopback, parse_address, with_port
+from ...core.exceptions import OperationalError
+from ...core.node.registry import open_node
 from ..arguments import Verbs, add_database
 from ..context import Context
 

@@ -21,10 +21,10 @@ from django.db import DEFAULT_DB_ALIAS
 from django.http.request import validate_host
 from django.urls import is_valid_path
 
-from ...common.addresses import with_port
-from ...common.wording import listed
 from ...configuration.following import with_followers
 from ...configuration.setups import with_setups
+from ...core.common.addresses import with_port
+from ...core.common.wording import listed
 from ...status import aliases
 from ...storage import GroupStorage
 from ..arguments import Verbs, add_settings

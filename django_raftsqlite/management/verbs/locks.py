@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Sequence
 
-from ...common.wording import UNKNOWN, seconds
-from ...node.status_types import LockStatus
+from ...core.common.wording import UNKNOWN, seconds
+from ...core.node.status_types import LockStatus
 from ..arguments import Verbs, add_database, add_format
 from ..context import Context
 from ..text import table

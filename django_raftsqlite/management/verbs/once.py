@@ -18,8 +18,8 @@ from typing import NamedTuple
 from django.core.management.base import CommandError
 from django.db import connections
 
-from ...common.clock import monotonic
-from ...common.wording import seconds
+from ...core.common.clock import monotonic
+from ...core.common.wording import seconds
 from ...errors import CommitOutcomeUnknown, LeaseTimeout, LockLost, TransactionConflict, Unavailable
 from ...gateway import ENTRY_TIME, OwnTable
 from ...gateway.connections import serializable

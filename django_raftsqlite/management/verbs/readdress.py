@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ...node.start import members_file
-from ...node.start.recovery import readdress
+from ...core.node.start import members_file
+from ...core.node.start.recovery import readdress
 from ..arguments import Verbs, add_database, check_address
 from ..context import Context, command_errors
 from ..members import address_in

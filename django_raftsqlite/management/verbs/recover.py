@@ -1,12 +1,12 @@
-"""``manage.py raft recover`` starts a new cluster from this node's data; see ``node/start/recovery.py``."""
+"""``manage.py raft recover`` starts a new cluster from this node's data; see ``core/node/start/recovery.py``."""
 
 from __future__ import annotations
 
 from django.core.management.base import CommandError
 
-from ...exceptions import OperationalError
-from ...node.start import members_file
-from ...node.start.recovery import HasQuorum, Plan, plan_recovery
+from ...core.exceptions import OperationalError
+from ...core.node.start import members_file
+from ...core.node.start.recovery import HasQuorum, Plan, plan_recovery
 from ..arguments import Verbs, add_database, check_address
 from ..context import Context, command_errors
 from ..members import address_in

@@ -23,12 +23,12 @@ from ...backups.point_in_time import Target, written
 from ...backups.restoring import catch_up
 from ...backups.rows import PAST, Past, Row, opened
 from ...backups.taking import scratch_folder
+from ...core.sqlite.determinism.connections import open_for_inspection
+from ...core.sqlite.replay.restoring import read_counters
+from ...core.sqlite.tables import LAST_LOAD, load_number
 from ...gateway import gateway
 from ...gateway.connections import serializable
 from ...postgresql.marker import MARKER
-from ...sqlite.determinism.connections import open_for_inspection
-from ...sqlite.replay.restoring import read_counters
-from ...sqlite.tables import LAST_LOAD, load_number
 from ...storage import GroupStorage
 from ...storage.history import History, file_fields
 from ...storage.store import clean_name

@@ -26,9 +26,9 @@ from django.core.management.base import CommandError
 from django.utils.autoreload import get_child_arguments
 from django.utils.module_loading import import_string
 
-from ...common.clock import monotonic
 from ...configuration.environment import FINGERPRINT, environment_variable, merge, read_environment
 from ...configuration.setups import with_setups
+from ...core.common.clock import monotonic
 from ...status import aliases
 from ..arguments import Verbs, add_format, add_settings
 from ..backup import nightly

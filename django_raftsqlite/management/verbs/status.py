@@ -17,11 +17,11 @@ from django.db.models import Count, Q
 from django.utils import timezone
 
 from ...checks.compatibility import mismatches
-from ...common.clock import monotonic
 from ...configuration.following import with_followers
+from ...core.common.clock import monotonic
+from ...core.node.status_types import NodeStatus
 from ...jobs.worker import PREFIX
 from ...migrating.watches import read_consumers
-from ...node.status_types import NodeStatus
 from ...status import Demands, Obstacle, aliases, awaits_founders, has_leader, obstacles
 from ...verdict import Finding, judge
 from ..arguments import Verbs, add_database, add_format

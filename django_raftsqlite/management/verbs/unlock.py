@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from django.core.management.base import CommandError
 
-from ...node.registry import open_node
-from ...sqlite.replay.locks import LockAction, LockRequest
+from ...core.node.registry import open_node
+from ...core.sqlite.replay.locks import LockAction, LockRequest
 from ..arguments import Verbs, add_database
 from ..context import Context, command_errors
 

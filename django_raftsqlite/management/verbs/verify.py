@@ -9,8 +9,8 @@ import time
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError
 
-from ...common.clock import monotonic
-from ...node.status_types import VerificationStatus
+from ...core.common.clock import monotonic
+from ...core.node.status_types import VerificationStatus
 from ..arguments import Verbs, add_database, add_format, add_timeout
 from ..context import Context, command_errors
 from ..text import Found, outcome_of

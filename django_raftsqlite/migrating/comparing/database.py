@@ -11,8 +11,8 @@ from django.db import OperationalError, router
 from django.db.migrations.executor import MigrationExecutor
 from django.db.migrations.state import ProjectState
 
-from ...common.interruptions import raise_if_interruption
-from ...common.properties import cached_property
+from ...core.common.interruptions import raise_if_interruption
+from ...core.common.properties import cached_property
 from ..skipping import listed
 from .history import History
 from .tables import Comparison

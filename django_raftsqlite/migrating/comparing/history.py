@@ -11,7 +11,7 @@ from typing import Any
 from django.db.migrations import AddField, AlterUniqueTogether, RemoveConstraint
 from django.db.migrations.operations.fields import FieldOperation
 
-from ...sqlite.text import folded
+from ...core.sqlite.text import folded
 from .rules import Rule, spaced
 
 _NAMED = re.compile(

@@ -6,8 +6,8 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from ...sqlite.sql.create_table import Clause, columns_of, definitions, split
-from ...sqlite.text import folded, tokens, without_comments
+from ...core.sqlite.sql.create_table import Clause, columns_of, definitions, split
+from ...core.sqlite.text import folded, tokens, without_comments
 from ..stored import Part, Table
 
 INDEX, UNIQUE, CHECK, PRIMARY, FOREIGN = "index", "unique constraint", "check", "primary key", "foreign key"

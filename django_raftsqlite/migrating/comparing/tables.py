@@ -8,9 +8,9 @@ from typing import Any
 
 from django.db.backends.utils import strip_quotes
 
+from ...core.sqlite.sql.create_table import Clause, ColumnClauses, clauses_of, columns_of, split
+from ...core.sqlite.text import folded, quoted, tokens
 from ...postgresql.inverted.catalog import is_stub
-from ...sqlite.sql.create_table import Clause, ColumnClauses, clauses_of, columns_of, split
-from ...sqlite.text import folded, quoted, tokens
 from ..declarations import without_stale
 from ..dropping import BY_DJANGO
 from ..rebuild import rebuild_script

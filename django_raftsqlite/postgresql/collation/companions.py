@@ -9,12 +9,12 @@ import re
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from ...common.interruptions import raise_if_interruption
-from ...sqlite.determinism.capabilities import scratch_connection
-from ...sqlite.service_tables import COMPANION, PREFIX
-from ...sqlite.sql.create_table import ColumnClauses, clauses_of, columns_of, definitions, split
-from ...sqlite.sql.table_keys import index_terms
-from ...sqlite.text import folded, has_keyword, quoted, tokens, without_comments
+from ...core.common.interruptions import raise_if_interruption
+from ...core.sqlite.determinism.capabilities import scratch_connection
+from ...core.sqlite.service_tables import COMPANION, PREFIX
+from ...core.sqlite.sql.create_table import ColumnClauses, clauses_of, columns_of, definitions, split
+from ...core.sqlite.sql.table_keys import index_terms
+from ...core.sqlite.text import folded, has_keyword, quoted, tokens, without_comments
 from .. import functions
 from ..functions.collation import EN_US
 from ..inverted.catalog import LookUp, is_stub

@@ -13,7 +13,7 @@ from django.db.models.expressions import Col, Func, RawSQL
 from django.db.models.functions import Collate
 from django.db.models.sql import InsertQuery
 
-from ...sqlite.text import has_keyword
+from ...core.sqlite.text import has_keyword
 from ..expressions import types
 from ..expressions.memo import memoized
 from ..expressions.sql import Rewritten

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator
 from itertools import count
 from typing import Any, Final
 
-from ...sqlite.service_tables import COMPANION
-from ...sqlite.text import quoted
+from ...core.sqlite.service_tables import COMPANION
+from ...core.sqlite.text import quoted
 from ..inverted.catalog import LookUp
 from .companions import Companion, differences
 

@@ -15,8 +15,8 @@ from django.apps import apps
 from django.conf import settings
 from django.db.migrations.loader import MigrationLoader
 
-from ...sqlite.determinism.capabilities import scratch_connection
-from ...sqlite.determinism.functions import Registrar
+from ...core.sqlite.determinism.capabilities import scratch_connection
+from ...core.sqlite.determinism.functions import Registrar
 from ..functions.collation import CASELESS, ICU
 
 BINARY: Final = "BINARY"

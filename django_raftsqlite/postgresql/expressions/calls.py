@@ -13,10 +13,10 @@ from django.core.exceptions import FieldError
 from django.db import connections, models
 from django.db.models.expressions import RawSQL
 
-from ...common.unhooked import UnhookedConnection
-from ...sqlite import forking
-from ...sqlite.determinism.functions import register
-from ...sqlite.text import masked
+from ...core.common.unhooked import UnhookedConnection
+from ...core.sqlite import forking
+from ...core.sqlite.determinism.functions import register
+from ...core.sqlite.text import masked
 from . import formulas
 
 _INTEGER: Final[Any] = models.IntegerField()

@@ -10,7 +10,7 @@ from django.db import models
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Now
 
-from ...sqlite.text import masked, renamed
+from ...core.sqlite.text import masked, renamed
 from ..containers import element_field, element_type, field_of, is_array
 from ..functions.everyday import SIGNATURES
 from ..translations import Sql

@@ -17,7 +17,7 @@ from django.db.models.fields import json as keys
 from django.db.models.functions import Coalesce, JSONArray, JSONObject, NullIf
 from django.db.models.sql import Query
 
-from ...sqlite.text import masked
+from ...core.sqlite.text import masked
 from ..containers import computed, element_type, field_of, is_array, is_json, stored
 from ..functions import json as jsonb
 from ..translations import Sql, translates, writes_own_sql

@@ -15,7 +15,7 @@ from typing import Any, Final
 from django.db.models import Func, Q, functions
 from django.db.models.expressions import RawSQL
 
-from ...sqlite.text import masked
+from ...core.sqlite.text import masked
 from ..translations import Sql, translates
 from . import formulas, zones
 

@@ -14,7 +14,7 @@ from django.db.models import lookups
 from django.db.models.expressions import Col, ExpressionList, RawSQL
 from django.db.models.sql.where import ExtraWhere
 
-from ...sqlite.text import masked
+from ...core.sqlite.text import masked
 from ..containers import field_of, is_container
 from ..translations import Sql, translates, writes_own_sql
 from . import calls, everyday, formulas, types

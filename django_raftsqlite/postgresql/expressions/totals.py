@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from django.core.exceptions import EmptyResultSet
 from django.db import models
 
-from ...common.properties import cached_property
+from ...core.common.properties import cached_property
 from ..shortcuts import Shortcut
 from ..translations import Sql, is_customized
 from . import decimals

@@ -10,7 +10,7 @@ from functools import lru_cache
 from itertools import groupby, pairwise
 from typing import Final, NamedTuple
 
-from ...common.interruptions import raise_if_interruption
+from ...core.common.interruptions import raise_if_interruption
 from ..functions.times import zone
 
 _EPOCH: Final = datetime(1970, 1, 1)

@@ -5,7 +5,7 @@ and on other versions of Python. So the results of a released function never cha
 which begins with `pg2_` instead of `pg1_`. For the same reason, no function may use Python's Unicode tables.
 
 A function reports a bad value by raising DataError, and a case that is not implemented by raising NotSupportedError,
-both from :mod:`django_raftsqlite.exceptions`. The application gets Django's exception of the same name.
+both from :mod:`django_raftsqlite.core.exceptions`. The application gets Django's exception of the same name.
 
 - ``decimals``, ``numbers``, ``times``, ``text``, ``json`` and ``arrays`` compute with those types.
 - ``casts`` converts from and to text, and ``regex`` and ``quick_regex`` translate regular expressions.
@@ -38,7 +38,7 @@ from . import (
 )
 
 if TYPE_CHECKING:
-    from ...sqlite.determinism.functions import FunctionRegistry
+    from ...core.sqlite.determinism.functions import FunctionRegistry
 
 
 def register(registry: FunctionRegistry) -> None:

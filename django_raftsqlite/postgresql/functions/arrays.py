@@ -18,8 +18,8 @@ from functools import lru_cache, partial, reduce
 from json.encoder import encode_basestring
 from typing import Any, Final
 
-from ...common.interruptions import raise_if_interruption
-from ...exceptions import DataError
+from ...core.common.interruptions import raise_if_interruption
+from ...core.exceptions import DataError
 from . import casts, decimals, times
 from . import json as jsonb
 from .numbers import in_range

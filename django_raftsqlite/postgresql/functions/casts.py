@@ -11,8 +11,8 @@ from decimal import Decimal
 from functools import partial
 from typing import Any, Final
 
-from ...common.interruptions import raise_if_interruption
-from ...exceptions import DataError
+from ...core.common.interruptions import raise_if_interruption
+from ...core.exceptions import DataError
 from . import decimals, numbers, times
 
 _SPACES: Final = " \t\n\r\v\f"

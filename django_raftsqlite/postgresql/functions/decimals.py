@@ -14,7 +14,7 @@ from decimal import ROUND_CEILING, ROUND_FLOOR, ROUND_HALF_UP, Decimal
 from functools import lru_cache, partial
 from typing import Any, Final
 
-from ...exceptions import DataError
+from ...core.exceptions import DataError
 
 STORED_DIGITS: Final = 15
 """The significant digits that a SQLite float keeps."""

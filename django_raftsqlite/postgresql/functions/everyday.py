@@ -12,14 +12,14 @@ from datetime import datetime, timedelta
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any, Final
 
-from ...exceptions import DataError, NotSupportedError, ProgrammingError
+from ...core.exceptions import DataError, NotSupportedError, ProgrammingError
 from . import arrays, casts, unicode
 from . import json as jsonb
 from .text import MAX_CHARACTERS
 from .times import SECOND
 
 if TYPE_CHECKING:
-    from ...sqlite.determinism.functions import FunctionRegistry
+    from ...core.sqlite.determinism.functions import FunctionRegistry
 
 _MAX_COMPARED: Final = 255
 _EPOCH: Final = datetime(1970, 1, 1)

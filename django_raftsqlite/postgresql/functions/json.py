@@ -16,7 +16,7 @@ from itertools import accumulate, repeat
 from json.encoder import encode_basestring as quote
 from typing import Any, Final
 
-from ...exceptions import DataError
+from ...core.exceptions import DataError
 
 MAX_DEPTH: Final = 200
 """The deepest nesting of a value. Python's own limit differs between versions, and must never decide."""

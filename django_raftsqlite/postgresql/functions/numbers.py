@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from ...exceptions import DataError, ProgrammingError
+from ...core.exceptions import DataError, ProgrammingError
 from . import decimals
 
 INTEGER_NAMES: Final = {16: "smallint", 32: "integer", 64: "bigint"}

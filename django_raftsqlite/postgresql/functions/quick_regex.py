@@ -18,8 +18,8 @@ from itertools import accumulate
 from operator import xor
 from typing import Final
 
-from ...exceptions import DataError
-from ...sqlite.determinism import patterns
+from ...core.exceptions import DataError
+from ...core.sqlite.determinism import patterns
 from . import regex
 from .regex import ANY, Ranges
 from .words import WordCache

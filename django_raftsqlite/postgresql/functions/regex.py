@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
-from ...common.interruptions import InternalTimeoutError
-from ...exceptions import DataError, NotSupportedError
-from ...sqlite.determinism import patterns
+from ...core.common.interruptions import InternalTimeoutError
+from ...core.exceptions import DataError, NotSupportedError
+from ...core.sqlite.determinism import patterns
 from . import unicode
 
 Ranges = list[tuple[int, int]]

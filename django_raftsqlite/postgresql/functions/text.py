@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable
 from typing import Any, Final
 
-from ...exceptions import DataError
+from ...core.exceptions import DataError
 from . import unicode
 
 MAX_CHARACTERS: Final = 250_000_000

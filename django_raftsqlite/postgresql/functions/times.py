@@ -8,7 +8,7 @@ from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from typing import Any, Final
 from zoneinfo import ZoneInfo
 
-from ...exceptions import DataError
+from ...core.exceptions import DataError
 
 SECOND: Final = 1_000_000
 DAY: Final = 86_400 * SECOND

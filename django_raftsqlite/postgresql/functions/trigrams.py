@@ -18,7 +18,7 @@ from functools import lru_cache, partial
 from itertools import chain
 from typing import Final
 
-from ...exceptions import OperationalError
+from ...core.exceptions import OperationalError
 from .unicode import lower
 from .words import LETTER, WordCache, classes, real, strict
 

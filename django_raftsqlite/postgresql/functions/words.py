@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
-from ...exceptions import DataError
+from ...core.exceptions import DataError
 from . import unicode
 
 Result = TypeVar("Result")

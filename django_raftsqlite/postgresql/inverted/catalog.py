@@ -12,10 +12,10 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import apsw
 
-from ...common.properties import cached_property
-from ...sqlite.determinism.stemmer import STEMMING_FUNCTIONS, stemmer_version
-from ...sqlite.service_tables import INVERTED
-from ...sqlite.text import quoted, renamed, tokens
+from ...core.common.properties import cached_property
+from ...core.sqlite.determinism.stemmer import STEMMING_FUNCTIONS, stemmer_version
+from ...core.sqlite.service_tables import INVERTED
+from ...core.sqlite.text import quoted, renamed, tokens
 
 KEYS_VERSION: Final = "1"
 

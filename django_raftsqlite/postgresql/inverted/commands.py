@@ -10,9 +10,9 @@ from django.apps import apps
 from django.core.management.base import CommandError
 from django.db import Error
 
-from ...backups.progress import Progress
-from ...common.clock import monotonic
-from ...exceptions import TransactionConflict
+from ...core.common.clock import monotonic
+from ...core.common.progress import Progress
+from ...core.exceptions import TransactionConflict
 from ...gateway import Gateway
 from ...gateway.batches import OUTAGES
 from . import catalog

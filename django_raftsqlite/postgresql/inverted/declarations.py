@@ -15,9 +15,9 @@ from django.db.models.functions import Cast, Collate, Lower, Upper
 from django.db.models.indexes import IndexExpression
 from django.db.models.sql import Query
 
-from ...common.interruptions import raise_if_interruption
-from ...sqlite.determinism.capabilities import scratch_connection
-from ...sqlite.text import located_tokens
+from ...core.common.interruptions import raise_if_interruption
+from ...core.sqlite.determinism.capabilities import scratch_connection
+from ...core.sqlite.text import located_tokens
 from .. import functions
 from ..containers import field_of, is_container
 from ..expressions.search import search_type

@@ -6,9 +6,9 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
+from ...core.sqlite.service_tables import INVERTED
+from ...core.sqlite.text import quoted
 from ...migrating.rebuild import COPY_PREFIX, Participant
-from ...sqlite.service_tables import INVERTED
-from ...sqlite.text import quoted
 from . import catalog
 from .catalog import INDEXES, PENDING, Build, Index, LookUp
 

@@ -12,8 +12,8 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
-from ...common.interruptions import raise_if_interruption
-from ...exceptions import Error
+from ...core.common.interruptions import raise_if_interruption
+from ...core.exceptions import Error
 from ..functions import unicode
 from ..functions.search import queries, vectors
 from ..functions.words import LETTER, classes

@@ -12,12 +12,12 @@ from collections.abc import Callable, Mapping
 from math import inf
 from typing import Any, Final
 
-from ...common.clock import monotonic
-from ...common.interruptions import Event, raise_if_interruption
-from ...common.priority import MAX_WAIT_SECONDS, PRIORITY
-from ...common.shortages import start_thread
 from ...configuration import TEST
-from ...exceptions import LockTimeout, TransactionConflict
+from ...core.common.clock import monotonic
+from ...core.common.interruptions import Event, raise_if_interruption
+from ...core.common.priority import MAX_WAIT_SECONDS, PRIORITY
+from ...core.common.shortages import start_thread
+from ...core.exceptions import LockTimeout, TransactionConflict
 from ...gateway import Gateway, NodeConfig
 from ...gateway.batches import OUTAGES
 from ...gateway.connections import in_tests

@@ -19,10 +19,10 @@ from django.db.models.sql.constants import LOUTER
 from django.db.models.sql.datastructures import BaseTable, Join
 from django.db.models.sql.where import AND, OR, WhereNode
 
-from ...exceptions import Error
+from ...core.exceptions import Error
+from ...core.sqlite.service_tables import INVERTED
+from ...core.sqlite.text import quoted
 from ...gateway import Gateway, SQLiteConnection
-from ...sqlite.service_tables import INVERTED
-from ...sqlite.text import quoted
 from ..choosing import Choosing
 from ..expressions.sql import fill
 from ..index_terms import conditions_of, connects, indexes_of, is_column

@@ -15,9 +15,9 @@ from typing import Any, Final
 
 import apsw
 
-from ...exceptions import DataError, Error, LeaseTimeout, TransactionConflict
+from ...core.exceptions import DataError, Error, LeaseTimeout, TransactionConflict
+from ...core.sqlite.text import quoted
 from ...gateway import Gateway
-from ...sqlite.text import quoted
 from . import catalog
 from .catalog import ENTRIES, INDEXES, PENDING, Build, Definition, Index, LookUp
 from .keys import keys_of

@@ -9,11 +9,11 @@ from dataclasses import replace
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.dbapi.locking import pace, write_set
-from django_raftsqlite.node.api import NodeConfig, Urgency
-from django_raftsqlite.node.cluster.write_lock_timer import WriteLockTimer
-from django_raftsqlite.node.exactly_once import RequestSender
-from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.core.driver.locking import pace, write_set
+from django_raftsqlite.core.node.api import NodeConfig, Urgency
+from django_raftsqlite.core.node.cluster.write_lock_timer import WriteLockTimer
+from django_raftsqlite.core.node.exactly_once import RequestSender
+from django_raftsqlite.core.node.process import ProcessNode
 from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
 from tests.support.row_locks import prefer_the_lease
@@ -67,7 +67,7 @@ class BusyShop(Shop):
 @pytest.fixture
 def site(tmp_path, monkeypatch):
     """A site on which no transaction is ever idle for long enough to be asked to yield."""
-    monkeypatch.setattr("django_raftsqlite.node.watcher.POLL_SECONDS", 0.02)
+    monkeypatch.setattr("django_raftsqlite.core.node.watcher.POLL_SECONDS", 0.02)
     monkeypatch.setattr(WriteLockTimer, "_pause", 1000.0)
     monkeypatch.setattr(pace, "WAIT_SECONDS", 0.0)
     monkeypatch.setattr(write_set, "MERGE_AT", 2)

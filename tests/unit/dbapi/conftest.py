@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.process import ProcessNode
 from tests.support.direct_node import DirectNode
 from tests.support.row_locks import prefer_the_lease
 
@@ -54,7 +54,7 @@ def site(request, tmp_path, monkeypatch):
     """A site whose transactions run on private views, or under the write lease as long ones do."""
     if request.param == "lease":
         prefer_the_lease(monkeypatch)
-    monkeypatch.setattr("django_raftsqlite.node.watcher.POLL_SECONDS", 0.02)  # closing a node waits for the poll
+    monkeypatch.setattr("django_raftsqlite.core.node.watcher.POLL_SECONDS", 0.02)  # closing a node waits for the poll
     node = ProcessNode(
         NodeConfig(tmp_path / "db.sqlite3", "localhost", ("localhost",), durable=False, apply_timeout=1)
     )

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
+from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE
 from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
 from tests.support.row_locks import ask_manager, held_locks, waiters

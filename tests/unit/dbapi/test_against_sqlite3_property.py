@@ -13,7 +13,7 @@ from hypothesis import HealthCheck, example, given, note, settings
 from hypothesis import strategies as st
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.node.api import NodeConfig
+from django_raftsqlite.core.node.api import NodeConfig
 from tests.support.direct_node import DirectNode
 
 pytestmark = pytest.mark.slow

@@ -11,7 +11,7 @@ import pytest
 from django.db.backends.sqlite3._functions import register as django_functions
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.exceptions import (
+from django_raftsqlite.core.exceptions import (
     CommitOutcomeUnknown,
     DataError,
     IntegrityError,
@@ -20,7 +20,7 @@ from django_raftsqlite.exceptions import (
     OperationalError,
     TransactionConflict,
 )
-from django_raftsqlite.node.api import NodeConfig
+from django_raftsqlite.core.node.api import NodeConfig
 from tests.support.direct_node import DirectNode
 
 TABLES = """

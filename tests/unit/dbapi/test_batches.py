@@ -15,16 +15,16 @@ import pytest
 from django.db.backends.sqlite3._functions import register as django_functions
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.exceptions import (
+from django_raftsqlite.core.exceptions import (
     CommitOutcomeUnknown,
     OperationalError,
     ProgrammingError,
     Unavailable,
     WriteAborted,
 )
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.sqlite.entry import Result
 from django_raftsqlite.gateway.batches import MOST_WAITING, Sender, sender
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.sqlite.entry import Result
 from tests.support.direct_node import DirectNode
 
 TABLES = """

@@ -18,12 +18,12 @@ import apsw
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.dbapi import literals
-from django_raftsqlite.dbapi.script import Read
-from django_raftsqlite.exceptions import NotSupportedError, OperationalError, ProgrammingError, Unavailable
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.registry import close_node
-from django_raftsqlite.sqlite.entry import Statement
+from django_raftsqlite.core.driver import literals
+from django_raftsqlite.core.driver.script import Read
+from django_raftsqlite.core.exceptions import NotSupportedError, OperationalError, ProgrammingError, Unavailable
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.registry import close_node
+from django_raftsqlite.core.sqlite.entry import Statement
 from tests.support.direct_node import DirectNode
 from tests.support.forks import in_child
 
@@ -588,7 +588,7 @@ def test_a_read_is_compared_whole_however_it_was_fetched():
 
 def test_dates_and_times_are_converted_without_django():
     program = (
-        "from django_raftsqlite.dbapi.types import _converters as c\n"
+        "from django_raftsqlite.core.driver.types import _converters as c\n"
         "for name, text in ('date', '2026-01-02'), ('time', '03:04'), ('datetime', '2026-01-02 03:04'):\n"
         "    print(c[name](text).isoformat(), c[name]('soon'))"
     )

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.exceptions import TransactionConflict
+from django_raftsqlite.core.exceptions import TransactionConflict
 from tests.support.direct_node import DirectNode
 
 SCHEMA = (

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from django_raftsqlite import dbapi
+from django_raftsqlite.core.driver.freshness import LOCAL, Freshness, SeenState
 from django_raftsqlite.dbapi import Unavailable
-from django_raftsqlite.dbapi.freshness import LOCAL, Freshness, SeenState
 from tests.support.direct_node import DirectNode
 
 Connect = Callable[..., dbapi.Connection]

@@ -5,10 +5,10 @@ from math import inf
 
 import pytest
 
-from django_raftsqlite.dbapi.waiting import local_reads
-from django_raftsqlite.exceptions import OperationalError, TransactionConflict
-from django_raftsqlite.node.apply.session import LocalSession
-from django_raftsqlite.node.cluster.groupcommit import GroupCommit
+from django_raftsqlite.core.driver.waiting import local_reads
+from django_raftsqlite.core.exceptions import OperationalError, TransactionConflict
+from django_raftsqlite.core.node.apply.session import LocalSession
+from django_raftsqlite.core.node.cluster.groupcommit import GroupCommit
 from tests.support.deadlines import scaled
 
 from .busy_shop import site
@@ -31,7 +31,7 @@ serializable = pytest.mark.parametrize("connection", [False], indirect=True)
 @pytest.fixture(autouse=True)
 def under_lease(monkeypatch):
     """Return the statements that the host runs. No time limit sends a SELECT there."""
-    monkeypatch.setattr("django_raftsqlite.dbapi.serializable.UNSEEN_SECONDS", inf)
+    monkeypatch.setattr("django_raftsqlite.core.driver.serializable.UNSEEN_SECONDS", inf)
     monkeypatch.setattr(local_reads, "LIMIT_SECONDS", inf)
     local_reads._select.cache_clear()
     ran, repeat = [], LocalSession.repeat
@@ -105,7 +105,7 @@ def test_a_select_sees_a_commit_that_is_still_pending(site, connection, monkeypa
         go.wait(scaled(5))
         send(self, attempt, sent)
 
-    monkeypatch.setattr("django_raftsqlite.node.apply.speculation.MAX_WORK_SECONDS", inf)
+    monkeypatch.setattr("django_raftsqlite.core.node.apply.speculation.MAX_WORK_SECONDS", inf)
     monkeypatch.setattr(GroupCommit, "send", send_late)
     earlier = site.pool.submit(site.connect().executescript, "BEGIN; INSERT INTO unrelated VALUES (1); COMMIT")
     assert pending.wait(scaled(5))

@@ -7,8 +7,8 @@ from collections.abc import Callable
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.exceptions import LeaseTimeout
-from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
+from django_raftsqlite.core.exceptions import LeaseTimeout
+from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
 
 Connect = Callable[..., dbapi.Connection]
 

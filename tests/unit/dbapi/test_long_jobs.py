@@ -8,16 +8,16 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.dbapi.locking import pace, write_set
-from django_raftsqlite.dbapi.read_committed.transaction import TransactionState
-from django_raftsqlite.dbapi.waiting import warning
-from django_raftsqlite.exceptions import IntegrityError, TransactionConflict
-from django_raftsqlite.node.api import Urgency
-from django_raftsqlite.node.rows import lock_manager, renewals
-from django_raftsqlite.sqlite import lock_modes
-from django_raftsqlite.sqlite.dry_run import locking, touched_rows
-from django_raftsqlite.sqlite.replay.locks import LockAction, LockRequest
-from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_SKIP_LOCKED
+from django_raftsqlite.core.driver.locking import pace, write_set
+from django_raftsqlite.core.driver.read_committed.transaction import TransactionState
+from django_raftsqlite.core.driver.waiting import warning
+from django_raftsqlite.core.exceptions import IntegrityError, TransactionConflict
+from django_raftsqlite.core.node.api import Urgency
+from django_raftsqlite.core.node.rows import lock_manager, renewals
+from django_raftsqlite.core.sqlite import lock_modes
+from django_raftsqlite.core.sqlite.dry_run import locking, touched_rows
+from django_raftsqlite.core.sqlite.replay.locks import LockAction, LockRequest
+from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_SKIP_LOCKED
 from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
 from tests.support.row_locks import ignored_locks
@@ -107,7 +107,7 @@ def test_a_jobs_notices_neither_keep_the_write_lock_nor_get_ids_before_its_commi
 def test_a_job_that_cannot_be_sure_to_return_keeps_the_write_lock_and_the_warning_says_why(
     site, monkeypatch, caplog, sql, why
 ):
-    monkeypatch.setattr("django_raftsqlite.dbapi.activity.WARN_AFTER_SECONDS", 0.0)
+    monkeypatch.setattr("django_raftsqlite.core.driver.activity.WARN_AFTER_SECONDS", 0.0)
     monkeypatch.setattr(warning, "WARN_AFTER_SECONDS", -1.0)
     monkeypatch.setattr(touched_rows, "MAX_LARGE_BYTES", 100)
     monkeypatch.setattr(write_set, "MAX_BYTES", 99_000)

@@ -12,12 +12,12 @@ import apsw
 import pytest
 from asgiref.sync import sync_to_async
 
-from django_raftsqlite.dbapi import activity, executor
-from django_raftsqlite.dbapi.waiting import warning
-from django_raftsqlite.exceptions import LeaseTimeout, OperationalError, TransactionConflict
-from django_raftsqlite.sqlite.replay import transactions
-from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
-from django_raftsqlite.sqlite.sql.selects import tables_read
+from django_raftsqlite.core.driver import activity, executor
+from django_raftsqlite.core.driver.waiting import warning
+from django_raftsqlite.core.exceptions import LeaseTimeout, OperationalError, TransactionConflict
+from django_raftsqlite.core.sqlite.replay import transactions
+from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE
+from django_raftsqlite.core.sqlite.sql.selects import tables_read
 from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
 
@@ -31,7 +31,7 @@ TIMEOUT = 0.1
 
 @pytest.fixture
 def site(request, tmp_path, monkeypatch):
-    monkeypatch.setattr("django_raftsqlite.node.watcher.POLL_SECONDS", 0.02)
+    monkeypatch.setattr("django_raftsqlite.core.node.watcher.POLL_SECONDS", 0.02)
     with ExitStack() as stack:
         site = BusyShop(tmp_path / "db.sqlite3", stack, getattr(request, "param", scaled(20)))
         yield site

@@ -6,10 +6,10 @@ from operator import methodcaller
 
 import pytest
 
-from django_raftsqlite.dbapi.read_committed.transaction import ReadCommittedTransaction
-from django_raftsqlite.dbapi.serializable import SerializableTransaction
-from django_raftsqlite.exceptions import ProgrammingError
-from django_raftsqlite.node.threads import Latch
+from django_raftsqlite.core.driver.read_committed.transaction import ReadCommittedTransaction
+from django_raftsqlite.core.driver.serializable import SerializableTransaction
+from django_raftsqlite.core.exceptions import ProgrammingError
+from django_raftsqlite.core.node.threads import Latch
 
 from .shop import FIRST, SECOND
 

@@ -10,9 +10,9 @@ from collections.abc import Callable
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.exceptions import OperationalError, TransactionConflict
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.apply.old_readers import FAR_ABOVE, SnapshotWatch
+from django_raftsqlite.core.exceptions import OperationalError, TransactionConflict
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.apply.old_readers import FAR_ABOVE, SnapshotWatch
 from tests.support.direct_node import DirectNode
 from tests.support.nodes import eventually
 

@@ -12,7 +12,7 @@ import pytest
 
 from django_raftsqlite import dbapi
 from django_raftsqlite.configuration.sql import register_django_functions
-from django_raftsqlite.exceptions import IntegrityError, NotSupportedError, OperationalError, TransactionConflict
+from django_raftsqlite.core.exceptions import IntegrityError, NotSupportedError, OperationalError, TransactionConflict
 from tests.support.direct_node import DirectNode
 from tests.support.extensions import build
 

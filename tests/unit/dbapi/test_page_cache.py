@@ -8,7 +8,7 @@ import apsw
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.sqlite.file import page_cache
+from django_raftsqlite.core.sqlite.file import page_cache
 
 SIZE = "(SELECT cache_size FROM pragma_cache_size)"
 JOIN = f"SELECT {SIZE}, length(b.body) FROM page a JOIN page b ON b.id = a.id * 7 % 1000 + 1 WHERE a.id <= ?"

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from django_raftsqlite.dbapi.locking import merging, write_set
-from django_raftsqlite.dbapi.read_committed.transaction import ReadCommittedTransaction
-from django_raftsqlite.exceptions import DatabaseError
-from django_raftsqlite.sqlite.dry_run import pinned_rows
-from django_raftsqlite.sqlite.entry import pack
+from django_raftsqlite.core.driver.locking import merging, write_set
+from django_raftsqlite.core.driver.read_committed.transaction import ReadCommittedTransaction
+from django_raftsqlite.core.exceptions import DatabaseError
+from django_raftsqlite.core.sqlite.dry_run import pinned_rows
+from django_raftsqlite.core.sqlite.entry import pack
 
 from .busy_shop import begin, commits, paused, site
 from .shop import FIRST, SECOND

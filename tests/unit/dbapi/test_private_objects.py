@@ -9,7 +9,7 @@ import apsw
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.exceptions import NotSupportedError, TransactionConflict
+from django_raftsqlite.core.exceptions import NotSupportedError, TransactionConflict
 from tests.support.direct_node import DirectNode
 
 EXTENSION = Path(apsw.__file__).with_name("sqlite_extra_binaries") / "spellfix.so"

@@ -10,28 +10,28 @@ import apsw
 import pytest
 
 from django_raftsqlite import metrics
-from django_raftsqlite.dbapi.locking.statements import LockingStatement
-from django_raftsqlite.dbapi.read_committed import transaction, under_lease
-from django_raftsqlite.dbapi.serializable import Phase
-from django_raftsqlite.dbapi.waiting import deadline, lease_client
-from django_raftsqlite.exceptions import (
+from django_raftsqlite.core.driver.locking.statements import LockingStatement
+from django_raftsqlite.core.driver.read_committed import transaction, under_lease
+from django_raftsqlite.core.driver.serializable import Phase
+from django_raftsqlite.core.driver.waiting import deadline, lease_client
+from django_raftsqlite.core.exceptions import (
     IntegrityError,
     LeaseTimeout,
     NotSupportedError,
     TransactionConflict,
     Unavailable,
 )
+from django_raftsqlite.core.node.api import Ended
+from django_raftsqlite.core.node.attach import wire
+from django_raftsqlite.core.node.rows import renewals
+from django_raftsqlite.core.node.rows.lock_table import LockTable
+from django_raftsqlite.core.sqlite import lock_modes
+from django_raftsqlite.core.sqlite.dry_run import touched_rows
+from django_raftsqlite.core.sqlite.file.copying import Layout
+from django_raftsqlite.core.sqlite.replay.restoring import prepare
+from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
+from django_raftsqlite.core.sqlite.sql.selects import locking_options
 from django_raftsqlite.gateway.batches import sender
-from django_raftsqlite.node.api import Ended
-from django_raftsqlite.node.attach import wire
-from django_raftsqlite.node.rows import renewals
-from django_raftsqlite.node.rows.lock_table import LockTable
-from django_raftsqlite.sqlite import lock_modes
-from django_raftsqlite.sqlite.dry_run import touched_rows
-from django_raftsqlite.sqlite.file.copying import Layout
-from django_raftsqlite.sqlite.replay.restoring import prepare
-from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
-from django_raftsqlite.sqlite.sql.selects import locking_options
 from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
 from tests.support.row_locks import ask_manager, ignored_locks, waiters

@@ -6,9 +6,9 @@ from contextlib import nullcontext
 
 import pytest
 
-from django_raftsqlite.dbapi.serializable import SerializableTransaction
-from django_raftsqlite.exceptions import TransactionConflict
-from django_raftsqlite.node.api import Urgency
+from django_raftsqlite.core.driver.serializable import SerializableTransaction
+from django_raftsqlite.core.exceptions import TransactionConflict
+from django_raftsqlite.core.node.api import Urgency
 
 from .shop import FIRST
 

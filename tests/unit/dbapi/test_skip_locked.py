@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.dbapi.freshness import Freshness
-from django_raftsqlite.exceptions import LeaseTimeout, OperationalError, TransactionConflict, Unavailable
-from django_raftsqlite.sqlite.entry import Statement
-from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE_SKIP_LOCKED
+from django_raftsqlite.core.driver.freshness import Freshness
+from django_raftsqlite.core.exceptions import LeaseTimeout, OperationalError, TransactionConflict, Unavailable
+from django_raftsqlite.core.sqlite.entry import Statement
+from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE_SKIP_LOCKED
 from tests.support.direct_node import DirectNode, DirectSession
 
 Connect = Callable[..., dbapi.Connection]

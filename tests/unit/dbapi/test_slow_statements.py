@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.dbapi import slow
+from django_raftsqlite.core.driver import slow
+from django_raftsqlite.core.driver.literals import MAX_PARAMETERS
 from tests.support.direct_node import DirectNode
 
 SECRET = "nobody may read this in a log"
@@ -76,7 +77,7 @@ def test_only_what_takes_longer_is_logged_and_without_its_parameters(
 def test_values_that_become_part_of_a_long_statement_are_not_logged(
     connection: dbapi.Connection, watch: Watch
 ) -> None:
-    many = [SECRET] * (dbapi.literals.MAX_PARAMETERS + 1)
+    many = [SECRET] * (MAX_PARAMETERS + 1)
     connection.execute(f"SELECT nap(2) WHERE 'a' NOT IN ({', '.join('?' * len(many))})", many).fetchall()
     (line,) = watch.lines()
     assert line.startswith("2.00 s: SELECT nap(2) WHERE 'a' NOT IN (?, ?")

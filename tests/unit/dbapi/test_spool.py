@@ -11,8 +11,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from django_raftsqlite.dbapi import reading, spool
-from django_raftsqlite.exceptions import OperationalError, ProgrammingError, TransactionConflict
+from django_raftsqlite.core.driver import reading, spool
+from django_raftsqlite.core.exceptions import OperationalError, ProgrammingError, TransactionConflict
 
 ROWS = 1000
 SELECT = "SELECT id FROM t ORDER BY id"

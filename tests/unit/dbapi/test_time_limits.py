@@ -8,8 +8,8 @@ from functools import partial
 
 import pytest
 
-from django_raftsqlite.exceptions import IntegrityError, OperationalError
-from django_raftsqlite.sqlite.determinism import clock, vfs
+from django_raftsqlite.core.exceptions import IntegrityError, OperationalError
+from django_raftsqlite.core.sqlite.determinism import clock, vfs
 
 
 def ring(*_):

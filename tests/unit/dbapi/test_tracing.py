@@ -15,9 +15,9 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.registry import close_node
-from django_raftsqlite.node.telemetry import tracing
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.registry import close_node
+from django_raftsqlite.core.node.telemetry import tracing
 
 SECRET = "nobody may read this in a trace"
 
@@ -83,7 +83,7 @@ def test_an_application_without_a_provider_pays_for_no_span(tmp_path: Path) -> N
 def test_all_works_without_the_package() -> None:
     program = (
         "import sys; sys.modules['opentelemetry'] = None\n"
-        "from django_raftsqlite.node.telemetry import tracing\n"
+        "from django_raftsqlite.core.node.telemetry import tracing\n"
         "assert tracing._tracer is None\n"
         "with tracing.span('x', None): print('fine')\n"
     )

@@ -10,9 +10,9 @@ import apsw
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.dbapi import script
-from django_raftsqlite.dbapi.freshness import LOCAL, Freshness
-from django_raftsqlite.exceptions import (
+from django_raftsqlite.core.driver import script
+from django_raftsqlite.core.driver.freshness import LOCAL, Freshness
+from django_raftsqlite.core.exceptions import (
     CommitOutcomeUnknown,
     IntegrityError,
     LeaseTimeout,
@@ -21,8 +21,8 @@ from django_raftsqlite.exceptions import (
     TransactionConflict,
     Unavailable,
 )
-from django_raftsqlite.sqlite.entry import Statement
-from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT
+from django_raftsqlite.core.sqlite.entry import Statement
+from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT
 from tests.support.direct_node import DirectNode
 
 LEADER = Freshness("leader")

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from django_raftsqlite.dbapi.locking.statements import LockingStatement
-from django_raftsqlite.exceptions import IntegrityError
-from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_SKIP_LOCKED
+from django_raftsqlite.core.driver.locking.statements import LockingStatement
+from django_raftsqlite.core.exceptions import IntegrityError
+from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_SKIP_LOCKED
 
 from .shop import FIRST, MANY, SECOND
 

@@ -9,13 +9,13 @@ import apsw
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.dbapi.locking import merging, write_set
-from django_raftsqlite.exceptions import IntegrityError
-from django_raftsqlite.node.api import NodeConfig, Urgency
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.sqlite.dry_run import touched_rows
-from django_raftsqlite.sqlite.lock_modes import WHOLE
-from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
+from django_raftsqlite.core.driver.locking import merging, write_set
+from django_raftsqlite.core.exceptions import IntegrityError
+from django_raftsqlite.core.node.api import NodeConfig, Urgency
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.sqlite.dry_run import touched_rows
+from django_raftsqlite.core.sqlite.lock_modes import WHOLE
+from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE
 from tests.support.deadlines import scaled
 from tests.support.row_locks import ask_manager, held_locks
 from tests.support.seeds import choose_seed
@@ -105,7 +105,7 @@ def outcome(connection, sql, parameters):
 @pytest.mark.parametrize("case", range(12))
 def test_random_writes_with_random_pauses_leave_the_rows_that_sqlite_leaves(tmp_path, monkeypatch, case):
     random = Random(f"{choose_seed()} {case}")
-    monkeypatch.setattr("django_raftsqlite.node.watcher.POLL_SECONDS", 0.02)
+    monkeypatch.setattr("django_raftsqlite.core.node.watcher.POLL_SECONDS", 0.02)
     monkeypatch.setattr(write_set, "MERGE_AT", random.choice([1, 8, 500]))
     monkeypatch.setattr(merging, "MAX_ROWS", random.choice([2, 100]))
     monkeypatch.setattr(touched_rows, "LARGE_ROWS", random.choice([2, 1000]))

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from django_raftsqlite.common import memory
-from django_raftsqlite.sqlite.determinism.connections import WRITER_CACHE_KIB
-from django_raftsqlite.sqlite.file.page_cache import WriterCache
+from django_raftsqlite.core.common import memory
+from django_raftsqlite.core.sqlite.determinism.connections import WRITER_CACHE_KIB
+from django_raftsqlite.core.sqlite.file.page_cache import WriterCache
 
 from .busy_shop import paused, site
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from django_raftsqlite.dbapi import script
-from django_raftsqlite.exceptions import CommitOutcomeUnknown, TransactionConflict
-from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
+from django_raftsqlite.core.driver import script
+from django_raftsqlite.core.exceptions import CommitOutcomeUnknown, TransactionConflict
+from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE
 
 SCHEMA = """
 CREATE TABLE "Item" (id INTEGER NOT NULL PRIMARY KEY AUTOINCREMENT, name TEXT UNIQUE, n INTEGER DEFAULT 7);

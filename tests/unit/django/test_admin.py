@@ -22,8 +22,8 @@ from django_raftsqlite import admin as page
 from django_raftsqlite import reads
 from django_raftsqlite.admin import actions
 from django_raftsqlite.admin.actions import ACTIONS, Action, ActionFailed
-from django_raftsqlite.exceptions import Unavailable
-from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.core.exceptions import Unavailable
+from django_raftsqlite.core.node.process import ProcessNode
 
 pytestmark = pytest.mark.slow
 

@@ -10,7 +10,7 @@ from django.test import override_settings
 
 from django_raftsqlite.admin.charts import nice, path
 from django_raftsqlite.admin.picture import picture
-from django_raftsqlite.common.wording import rate, seconds, size
+from django_raftsqlite.core.common.wording import rate, seconds, size
 from django_raftsqlite.verdict import judge
 
 NOW = 1_800_000_000.0

@@ -20,8 +20,8 @@ from ledger.services import transfer
 
 from django_raftsqlite import reads
 from django_raftsqlite.configuration import configure
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.node.registry import open_node
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.node.registry import open_node
 from tests.support.deadlines import scaled
 
 pytestmark = pytest.mark.usefixtures("database")

@@ -23,11 +23,11 @@ from django_raftsqlite.backups.manifest import Manifest
 from django_raftsqlite.backups.ownership import Owner
 from django_raftsqlite.backups.places import Folder, PlaceError
 from django_raftsqlite.backups.taking import take_backup
+from django_raftsqlite.core.node.api import ArchiveConfig, NodeConfig
+from django_raftsqlite.core.node.log.archive_segments import encode_segment
+from django_raftsqlite.core.node.registry import close_node, open_node
 from django_raftsqlite.management.commands import raft
 from django_raftsqlite.management.verbs import backup
-from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
-from django_raftsqlite.node.log.archive_segments import encode_segment
-from django_raftsqlite.node.registry import close_node, open_node
 from django_raftsqlite.signals import backup_finished
 from tests.support.nodes import eventually, read, write
 

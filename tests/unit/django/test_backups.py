@@ -28,12 +28,12 @@ from django_raftsqlite.backups.keeping import NoBackup, choose, find_backups, pr
 from django_raftsqlite.backups.manifest import Manifest, ManifestError, decode_manifest
 from django_raftsqlite.backups.ownership import Owner
 from django_raftsqlite.backups.places import Folder, Place, PlaceError, StoragePlace, check_kept
-from django_raftsqlite.backups.progress import Progress
 from django_raftsqlite.backups.taking import BackupFailed, take_backup
-from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.node.registry import close_node, open_node
-from django_raftsqlite.node.telemetry.measures import read_last_backup
+from django_raftsqlite.core.common.progress import Progress
+from django_raftsqlite.core.node.api import ArchiveConfig, NodeConfig
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.node.registry import close_node, open_node
+from django_raftsqlite.core.node.telemetry.measures import read_last_backup
 from django_raftsqlite.signals import backup_finished
 from tests.support.backups import MANIFEST, command
 from tests.support.nodes import read, write

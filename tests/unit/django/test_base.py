@@ -32,11 +32,11 @@ from shop.models import Order, OrderLine, Product
 
 import django_raftsqlite
 from django_raftsqlite import CommitOutcomeUnknown, LeaseTimeout, TransactionConflict, Unavailable, reads
-from django_raftsqlite import exceptions as driver
 from django_raftsqlite.base import DatabaseWrapper
 from django_raftsqlite.configuration import configure
-from django_raftsqlite.node.registry import open_node
-from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
+from django_raftsqlite.core import exceptions as driver
+from django_raftsqlite.core.node.registry import open_node
+from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE
 from tests.support.row_locks import prefer_the_lease
 
 pytestmark = [pytest.mark.usefixtures("database"), pytest.mark.setups("postgresql", "sqlite")]

@@ -13,12 +13,12 @@ from django.test import SimpleTestCase, TestCase
 from ledger.models import Account, Event
 
 from django_raftsqlite import CommitOutcomeUnknown, Unavailable, batches, later, reads, retry
-from django_raftsqlite import exceptions as driver
 from django_raftsqlite.consistency import UserSession
+from django_raftsqlite.core import exceptions as driver
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.sqlite.sql.direct_writes import KnownSchema
 from django_raftsqlite.gateway import batches as queue
 from django_raftsqlite.gateway import gateway
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.sqlite.sql.direct_writes import KnownSchema
 from django_raftsqlite.status import node_figures, node_of
 from tests.support.django_tests import run_as_test
 

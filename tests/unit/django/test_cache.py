@@ -32,10 +32,10 @@ from django_raftsqlite.cache.options import MAX_VALUE_BYTES
 from django_raftsqlite.cache.sessions import SESSIONS
 from django_raftsqlite.cache.statements import SET, TABLE
 from django_raftsqlite.configuration import TEST, configure
-from django_raftsqlite.exceptions import CommitOutcomeUnknown, Unavailable
+from django_raftsqlite.core.exceptions import CommitOutcomeUnknown, Unavailable
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.node.registry import close_node, open_node
 from django_raftsqlite.gateway import batches
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.node.registry import close_node, open_node
 from tests.support.forks import in_child
 from tests.support.nodes import eventually, read, write
 

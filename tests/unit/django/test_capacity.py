@@ -12,7 +12,7 @@ from django.db import connection, transaction
 from django.db.utils import ConnectionHandler
 from django.test import RequestFactory
 
-from django_raftsqlite.node.registry import close_node
+from django_raftsqlite.core.node.registry import close_node
 from tests.queries.databases import as_default
 from tests.support import setups
 from tests.support.projects import block

@@ -5,7 +5,7 @@ from contextlib import nullcontext
 import pytest
 
 from django_raftsqlite import machines
-from django_raftsqlite.exceptions import OperationalError
+from django_raftsqlite.core.exceptions import OperationalError
 
 
 class Electing:

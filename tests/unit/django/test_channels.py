@@ -23,7 +23,7 @@ from ledger.models import Account
 from django_raftsqlite import batches
 from django_raftsqlite.channels import GroupLayer, outbox
 from django_raftsqlite.channels.inbox import Inbox
-from django_raftsqlite.exceptions import Unavailable
+from django_raftsqlite.core.exceptions import Unavailable
 from django_raftsqlite.gateway import Gateway, gateway
 from django_raftsqlite.gateway import batches as queues
 from django_raftsqlite.gateway.relay import Relay

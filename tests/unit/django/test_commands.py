@@ -22,7 +22,7 @@ from django.db import OperationalError, connections, transaction
 
 from django_raftsqlite import __version__, retry
 from django_raftsqlite.client import DatabaseClient
-from django_raftsqlite.exceptions import Unavailable
+from django_raftsqlite.core.exceptions import Unavailable
 from django_raftsqlite.management import context
 from django_raftsqlite.management.commands import runcluster
 from django_raftsqlite.management.text import at_work, render

@@ -17,9 +17,9 @@ from django_raftsqlite.configuration import TEST, configure, find_problems
 from django_raftsqlite.configuration.environment import environment_variable, merge_environment
 from django_raftsqlite.configuration.members import LOCALHOST
 from django_raftsqlite.configuration.sql import register_django_functions
-from django_raftsqlite.dbapi.freshness import Freshness
-from django_raftsqlite.node.api import ArchiveConfig, NodeConfig, TLSFiles
-from django_raftsqlite.node.start.startup import raft_config
+from django_raftsqlite.core.driver.freshness import Freshness
+from django_raftsqlite.core.node.api import ArchiveConfig, NodeConfig, TLSFiles
+from django_raftsqlite.core.node.start.startup import raft_config
 from django_raftsqlite.signals import Sender
 
 PEERS = ["127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103"]

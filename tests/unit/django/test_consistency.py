@@ -19,8 +19,8 @@ from django.views import View
 
 from django_raftsqlite import reads
 from django_raftsqlite.consistency import AliasUsage, UserSession
-from django_raftsqlite.dbapi.freshness import Freshness, Level, SeenState
-from django_raftsqlite.node.api import NodeConfig
+from django_raftsqlite.core.driver.freshness import Freshness, Level, SeenState
+from django_raftsqlite.core.node.api import NodeConfig
 from django_raftsqlite.tokens import encode
 
 LINEAGE = bytes(range(16))
@@ -299,7 +299,7 @@ def test_a_request_is_told_what_was_read_and_written_for_it() -> None:
 def test_the_package_can_be_used_without_settings() -> None:
     """Applications import from it before Django is set up, and the lower layers do not load Django at all."""
     script = (
-        "import sys, django_raftsqlite.raft, django_raftsqlite.exceptions\n"
+        "import sys, django_raftsqlite.core.raft, django_raftsqlite.core.exceptions\n"
         "assert 'django' not in sys.modules\n"
         "from django_raftsqlite import CommitOutcomeUnknown, HostLost, LeaseTimeout, TransactionConflict\n"
         "from django_raftsqlite import Unavailable, node_status, reads, retry\n"

@@ -13,7 +13,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django_raftsqlite.checks.settings import of_alias
 from django_raftsqlite.configuration import configure, discovery, find_problems
 from django_raftsqlite.configuration.discovery import Addresses, Discovery, LookupFailed, Services
-from django_raftsqlite.node.cluster.member_lookup import weigh
+from django_raftsqlite.core.node.cluster.member_lookup import weigh
 from tests.support.nameserver import NameServer
 
 SRV = "dns+srv://_raft._tcp.example.org"

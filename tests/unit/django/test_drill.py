@@ -18,9 +18,14 @@ from django_raftsqlite.backups import archived_log
 from django_raftsqlite.backups.drill import last_drill
 from django_raftsqlite.backups.places import Folder
 from django_raftsqlite.backups.times import parse_duration, parse_recovery_target
-from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
-from django_raftsqlite.node.log.archive_segments import decode_digests, decode_segment, encode_segment, parse_name
-from django_raftsqlite.node.registry import close_node, open_node
+from django_raftsqlite.core.node.api import ArchiveConfig, NodeConfig
+from django_raftsqlite.core.node.log.archive_segments import (
+    decode_digests,
+    decode_segment,
+    encode_segment,
+    parse_name,
+)
+from django_raftsqlite.core.node.registry import close_node, open_node
 from tests.support.backups import command
 from tests.support.nodes import eventually, read, write
 

@@ -14,10 +14,10 @@ from django.core.exceptions import ImproperlyConfigured
 from django_raftsqlite.backups.archived_log import Log, plain_segments, unopened
 from django_raftsqlite.backups.ownership import Owner
 from django_raftsqlite.backups.places import Folder
-from django_raftsqlite.common.encryption import KeyFile, UnusableKey, new_key
 from django_raftsqlite.configuration import configure
-from django_raftsqlite.node.log.archive_keys import mark_key
-from django_raftsqlite.node.log.archive_segments import encode_segment
+from django_raftsqlite.core.common.encryption import KeyFile, UnusableKey, new_key
+from django_raftsqlite.core.node.log.archive_keys import mark_key
+from django_raftsqlite.core.node.log.archive_segments import encode_segment
 from django_raftsqlite.verdict import _of_keys
 from tests.support.seeds import choose_seed
 
@@ -90,7 +90,7 @@ def test_a_plain_segment_after_an_encrypted_one_is_read_with_a_warning(key, tmp_
 @pytest.mark.parametrize("marked", [True, False], ids=["marked", "as 0.9.0 wrote them"])
 def test_exactly_the_segments_of_a_missing_key_are_named_without_reading_all(key, tmp_path, marked, monkeypatch):
     place, archive, chance = Folder(tmp_path / "kept"), bytes(16), random.Random(choose_seed())
-    monkeypatch.setattr("django_raftsqlite.common.files.sync_descriptor", lambda *_, **__: None)
+    monkeypatch.setattr("django_raftsqlite.core.common.files.sync_descriptor", lambda *_, **__: None)
     old, lost, index = KeyFile(tmp_path, new_key()), [], 1
     for each in (old, key, old, key, old):
         count = chance.choice([1, 40] if marked else [30, 40])

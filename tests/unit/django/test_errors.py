@@ -8,7 +8,8 @@ import pytest
 from django.db import OperationalError, connection
 
 import django_raftsqlite
-from django_raftsqlite import errors, exceptions, retry
+from django_raftsqlite import errors, retry
+from django_raftsqlite.core import exceptions
 
 from_each_module = pytest.mark.parametrize("module", [django_raftsqlite, errors, exceptions])
 each_name = pytest.mark.parametrize("name", [each.__name__ for each in errors.DJANGO_CLASS])

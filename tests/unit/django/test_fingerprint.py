@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from django_raftsqlite.core.sqlite import entry
 from django_raftsqlite.management.serve import fingerprint
-from django_raftsqlite.sqlite import entry
 
 
 def test_a_change_in_the_core_changes_the_fingerprint(monkeypatch: pytest.MonkeyPatch) -> None:

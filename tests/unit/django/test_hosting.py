@@ -9,8 +9,8 @@ import pytest
 from django.core.management import CommandError
 from django.db import connections
 
+from django_raftsqlite.core.raft.storage.log import RaftLog
 from django_raftsqlite.management.serve import hosting
-from django_raftsqlite.raft.storage.log import RaftLog
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import pytest
 from django.db import connection
 
 from django_raftsqlite.base import DatabaseWrapper
-from django_raftsqlite.dbapi.waiting.modes import POLICIES, Mode
+from django_raftsqlite.core.driver.waiting.modes import POLICIES, Mode
 
 READ_COMMITTED = {"isolation_level": "read committed"}
 

@@ -20,8 +20,8 @@ from django.core.management import call_command
 from django.core.management.base import CommandError
 from django.test import override_settings
 
-from django_raftsqlite.common import files
 from django_raftsqlite.configuration import configure
+from django_raftsqlite.core.common import files
 from django_raftsqlite.management.serve.hosting import REMOVED
 
 pytestmark = pytest.mark.slow

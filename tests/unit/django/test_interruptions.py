@@ -21,9 +21,9 @@ from ledger.models import Account, Event
 
 from django_raftsqlite import TransactionConflict
 from django_raftsqlite.configuration import configure
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.node.registry import open_node
-from django_raftsqlite.sqlite.dry_run.views import View
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.node.registry import open_node
+from django_raftsqlite.core.sqlite.dry_run.views import View
 from tests.support.deadlines import scaled
 from tests.support.row_locks import prefer_the_lease
 
@@ -220,7 +220,7 @@ def test_what_lies_on_top_of_an_interrupted_commit_is_not_lost(
 ) -> None:
     """The next serializable transaction works on top of a COMMIT on its way, whose author gives up."""
     monkeypatch.setattr(
-        "django_raftsqlite.node.apply.speculation.MAX_WORK_SECONDS", math.inf
+        "django_raftsqlite.core.node.apply.speculation.MAX_WORK_SECONDS", math.inf
     )  # the machine may stand still
     account = Account.objects.create(name="a", balance=0)
     backend: Any = node().backend()

@@ -10,11 +10,12 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connection, transaction
 from ledger.models import Account
 
-from django_raftsqlite import TransactionConflict, exceptions, notices, reads
+from django_raftsqlite import TransactionConflict, notices, reads
 from django_raftsqlite.configuration import configure
+from django_raftsqlite.core import exceptions
+from django_raftsqlite.core.node.api import LeaseLost
 from django_raftsqlite.gateway.connections import serializable
 from django_raftsqlite.keys import Namespace
-from django_raftsqlite.node.api import LeaseLost
 from tests.support.nodes import eventually
 from tests.support.row_locks import ask_manager, prefer_the_lease
 

@@ -20,9 +20,9 @@ from django.test import TestCase, TransactionTestCase
 
 from django_raftsqlite import batches
 from django_raftsqlite import keys as module
-from django_raftsqlite.exceptions import Unavailable
+from django_raftsqlite.core.exceptions import Unavailable
+from django_raftsqlite.core.node.process import ProcessNode
 from django_raftsqlite.keys import LARGEST_VALUE, Entry, Namespace
-from django_raftsqlite.node.process import ProcessNode
 from tests.support.django_tests import run_as_test
 
 pytestmark = pytest.mark.usefixtures("database")

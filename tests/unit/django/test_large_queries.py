@@ -15,7 +15,7 @@ from django.db.models.functions import Coalesce
 from django.db.utils import ConnectionHandler
 from django.test.utils import CaptureQueriesContext, isolate_apps
 
-from django_raftsqlite.dbapi import literals
+from django_raftsqlite.core.driver import literals
 from tests.queries.databases import as_default, rolled_back
 from tests.support.seeds import choose_seed
 

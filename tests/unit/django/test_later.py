@@ -14,9 +14,9 @@ from django.test.utils import isolate_apps
 from ledger.models import Account, Event
 from shop.models import Order, Product
 
-from django_raftsqlite import exceptions as driver
 from django_raftsqlite import later
-from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.core import exceptions as driver
+from django_raftsqlite.core.node.process import ProcessNode
 from django_raftsqlite.signals import later_failed
 
 pytestmark = pytest.mark.usefixtures("database")

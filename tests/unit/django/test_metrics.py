@@ -12,8 +12,8 @@ import yaml
 from django.db import connection, transaction
 from prometheus_client.parser import text_string_to_metric_families
 
+from django_raftsqlite.core.node import status_types
 from django_raftsqlite.metrics import FIGURES, PREFIX, UP, exposition
-from django_raftsqlite.node import status_types
 from django_raftsqlite.status import node_figures, node_status
 from tests.support.nodes import eventually
 

@@ -16,12 +16,13 @@ from django.db.migrations.executor import MigrationExecutor
 from django.db.migrations.recorder import MigrationRecorder
 from django.db.models.signals import pre_migrate
 
-from django_raftsqlite import exceptions, reads
+from django_raftsqlite import reads
+from django_raftsqlite.core import exceptions
+from django_raftsqlite.core.node.process import ProcessNode
 from django_raftsqlite.errors import LockLost, LockTimeout
 from django_raftsqlite.locks import lock
 from django_raftsqlite.management.commands import migrate
 from django_raftsqlite.migrating import locking
-from django_raftsqlite.node.process import ProcessNode
 
 
 @pytest.fixture(autouse=True)

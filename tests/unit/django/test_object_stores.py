@@ -31,8 +31,8 @@ from django_raftsqlite.backups.ownership import owner_of
 from django_raftsqlite.backups.places import PlaceError, StoragePlace, digest_of
 from django_raftsqlite.backups.point_in_time import Kept, Target, replay
 from django_raftsqlite.backups.taking import take_backup
-from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
-from django_raftsqlite.node.registry import close_node, open_node
+from django_raftsqlite.core.node.api import ArchiveConfig, NodeConfig
+from django_raftsqlite.core.node.registry import close_node, open_node
 from tests.support.nodes import eventually, write
 from tests.support.object_stores import AZURITE, STORES, Settings
 

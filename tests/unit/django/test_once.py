@@ -14,7 +14,7 @@ import pytest
 from django.core.management import CommandError, call_command
 from django.db import connection
 
-from django_raftsqlite.exceptions import OperationalError
+from django_raftsqlite.core.exceptions import OperationalError
 from django_raftsqlite.gateway import gateway, locks
 from django_raftsqlite.jobs import only
 from django_raftsqlite.jobs.leased import FORWARDED

@@ -33,9 +33,9 @@ from django_raftsqlite import batches, later, node_status, reads, retry, session
 from django_raftsqlite.configuration import TEST, configure, find_problems, following
 from django_raftsqlite.configuration.environment import merge
 from django_raftsqlite.configuration.setups import postgresql_setup, sqlite_setup
+from django_raftsqlite.core.node.registry import close_node, open_node
 from django_raftsqlite.keys import Namespace
 from django_raftsqlite.locks import lock
-from django_raftsqlite.node.registry import close_node, open_node
 from django_raftsqlite.signals import backup_finished, later_failed
 from django_raftsqlite.validation import check_settings
 from tests.support.nodes import eventually, read, write

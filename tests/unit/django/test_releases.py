@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from django_raftsqlite.core.node.telemetry.releases import RELEASE_FILE
 from django_raftsqlite.management.serve import served
-from django_raftsqlite.node.telemetry.releases import RELEASE_FILE
 
 
 @pytest.fixture

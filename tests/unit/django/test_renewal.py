@@ -7,9 +7,9 @@ import time
 
 import pytest
 
+from django_raftsqlite.core.raft.config import RaftConfig
+from django_raftsqlite.core.raft.net.certificates import Certificates
 from django_raftsqlite.management.init.certificates import init_authority, issue_certificate
-from django_raftsqlite.raft.config import RaftConfig
-from django_raftsqlite.raft.net.certificates import Certificates
 
 DAY = 86400
 HOST = "127.0.0.1"

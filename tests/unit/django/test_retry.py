@@ -19,9 +19,9 @@ from ledger.models import Account, Event
 from shop.models import Order, OrderLine, Product
 
 from django_raftsqlite import CommitOutcomeUnknown, LeaseTimeout, TransactionConflict, Unavailable, later, retry
-from django_raftsqlite import exceptions as driver
 from django_raftsqlite import retry as retry_in_package
-from django_raftsqlite.node.registry import ProcessNode
+from django_raftsqlite.core import exceptions as driver
+from django_raftsqlite.core.node.registry import ProcessNode
 from tests.support.row_locks import prefer_the_lease
 
 pytestmark = pytest.mark.usefixtures("database")

@@ -18,8 +18,8 @@ from django.db import (
 from django.db.migrations.state import ModelState, ProjectState
 from ledger.models import Account, Event
 
-from django_raftsqlite.exceptions import Unavailable
-from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.core.exceptions import Unavailable
+from django_raftsqlite.core.node.process import ProcessNode
 
 pytestmark = [pytest.mark.usefixtures("database"), pytest.mark.setups("postgresql", "sqlite")]
 

@@ -13,8 +13,8 @@ import apsw
 import pytest
 
 from django_raftsqlite import notices
-from django_raftsqlite.sqlite import service_tables
-from django_raftsqlite.sqlite.replay.restoring import end_expiring_rows
+from django_raftsqlite.core.sqlite import service_tables
+from django_raftsqlite.core.sqlite.replay.restoring import end_expiring_rows
 
 pytestmark = pytest.mark.slow
 
@@ -47,9 +47,9 @@ from django.core.cache import cache
 from django.core.files.base import ContentFile
 from django.core.files.storage import default_storage
 from django_raftsqlite import keys, notices
-from django_raftsqlite.node.disk_space import DiskSpace
-from django_raftsqlite.sqlite.cleanup import Cleanup, cleanup_in
-from django_raftsqlite.sqlite.entry import ItemKind, decode_transaction, without_seen
+from django_raftsqlite.core.node.disk_space import DiskSpace
+from django_raftsqlite.core.sqlite.cleanup import Cleanup, cleanup_in
+from django_raftsqlite.core.sqlite.entry import ItemKind, decode_transaction, without_seen
 import jobs
 
 sent, refusal = [], DiskSpace.refusal
@@ -151,7 +151,7 @@ class TestTheServices:
 
 def test_no_other_module_of_the_core_names_the_table_of_a_service() -> None:
     package = Path(service_tables.__file__).parents[1]
-    core = (path for layer in ("dbapi", "node", "raft", "sqlite") for path in (package / layer).rglob("*.py"))
+    core = (path for layer in ("driver", "node", "raft", "sqlite") for path in (package / layer).rglob("*.py"))
     table = re.compile(r"\braftsqlite_(?!time\b)|django_tasks")
     assert [path.name for path in core if table.search(path.read_text())] == ["service_tables.py"]
 

@@ -17,8 +17,8 @@ import pytest
 from django_raftsqlite import notices
 from django_raftsqlite.channels import GroupLayer
 from django_raftsqlite.channels.inbox import Inbox
-from django_raftsqlite.common.clock import monotonic
-from django_raftsqlite.common.logs import LogQueue
+from django_raftsqlite.core.common.clock import monotonic
+from django_raftsqlite.core.common.logs import LogQueue
 from django_raftsqlite.gateway import gateway
 from django_raftsqlite.gateway.relay import Relay
 from django_raftsqlite.http import addresses

@@ -9,8 +9,8 @@ import pytest
 
 from django_raftsqlite import signals
 from django_raftsqlite.base import DatabaseWrapper
-from django_raftsqlite.node.events import LeaderChanged, MemberChanged, NodeReady
-from django_raftsqlite.node.integrity.suspect import Difference
+from django_raftsqlite.core.node.events import LeaderChanged, MemberChanged, NodeReady
+from django_raftsqlite.core.node.integrity.suspect import Difference
 from django_raftsqlite.signals import SIGNALS, Sender, divergence_detected
 
 DIFFERENCE = Difference("a:1", "b:2", "it differs", suspect=False, index=7)

@@ -27,10 +27,11 @@ from django.test import AsyncClient, AsyncRequestFactory, Client, RequestFactory
 from django.test.utils import setup_test_environment, teardown_test_environment
 from django.urls import path
 
-from django_raftsqlite import Unavailable, exceptions, reads
+from django_raftsqlite import Unavailable, reads
 from django_raftsqlite.configuration import TEST, configure
+from django_raftsqlite.core import exceptions
+from django_raftsqlite.core.node.registry import close_node, open_node
 from django_raftsqlite.gateway import Gateway, gateway
-from django_raftsqlite.node.registry import close_node, open_node
 from django_raftsqlite.storage import FileChanged, FileTooLarge, GroupStorage, NoRoom, respond, serve, validate_size
 from django_raftsqlite.storage import database as databases
 from django_raftsqlite.storage.history import History
@@ -123,7 +124,7 @@ def test_a_file_reads_and_seeks_like_its_bytes(storage, size):
 
 def test_a_file_is_written_where_only_the_databases_folder_is_writable(storage, monkeypatch, tmp_path):
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "missing"))
-    monkeypatch.setattr("django_raftsqlite.sqlite.free_space.temporary_folder", lambda: None)
+    monkeypatch.setattr("django_raftsqlite.core.sqlite.free_space.temporary_folder", lambda: None)
     with storage.open("notes.txt", "w") as file:
         file.write("kept")
     assert storage.size("notes.txt") == 4

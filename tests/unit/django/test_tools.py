@@ -13,7 +13,7 @@ from django.core.management import CommandError
 from django.db.utils import ConnectionHandler
 
 from django_raftsqlite import base
-from django_raftsqlite.node.registry import close_node
+from django_raftsqlite.core.node.registry import close_node
 from tests.support.projects import block
 from tests.support.sites import Site
 

@@ -5,8 +5,8 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.files.storage import default_storage
 from django.test import override_settings
 
-from django_raftsqlite.common import disks
-from django_raftsqlite.node.start import members_file
+from django_raftsqlite.core.common import disks
+from django_raftsqlite.core.node.start import members_file
 from django_raftsqlite.web import shared_folders
 
 

@@ -14,8 +14,8 @@ from django.db import connection, connections
 
 from django_raftsqlite import validation
 from django_raftsqlite.configuration import configure, find_problems
-from django_raftsqlite.node.start import members_file as roster
-from django_raftsqlite.raft.members import Members
+from django_raftsqlite.core.node.start import members_file as roster
+from django_raftsqlite.core.raft.members import Members
 from django_raftsqlite.validation import check_alias, check_settings
 
 PEERS = [f"127.0.0.1:{port}" for port in range(7101, 7106)]

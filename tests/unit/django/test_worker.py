@@ -19,9 +19,9 @@ from ledger.models import Event
 from shop.models import Product
 
 from django_raftsqlite import reads
+from django_raftsqlite.core.node.process import ProcessNode
 from django_raftsqlite.errors import TransactionConflict, WriteAborted
 from django_raftsqlite.jobs.worker import Worker, _failure, _needs_other_code
-from django_raftsqlite.node.process import ProcessNode
 
 
 def finish(*answers):

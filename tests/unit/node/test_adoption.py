@@ -8,9 +8,9 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.exceptions import OperationalError
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.start import adoption
+from django_raftsqlite.core.exceptions import OperationalError
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.start import adoption
 from tests.support.nodes import cluster, read, write
 
 

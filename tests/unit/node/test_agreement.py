@@ -8,10 +8,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.start.agreement import REFERENCE, Agreement, cluster_name_fact, differences
-from django_raftsqlite.node.start.facts import handshake_facts
-from django_raftsqlite.raft.net.handshake import Facts, Hello, Mismatch
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.start.agreement import REFERENCE, Agreement, cluster_name_fact, differences
+from django_raftsqlite.core.node.start.facts import handshake_facts
+from django_raftsqlite.core.raft.net.handshake import Facts, Hello, Mismatch
 
 FIRST_RELEASE = ("sqlite", "sqlite source", "architecture", "python", "django", "tz", "tzdata", "functions")
 """What 0.1.0 tells."""

@@ -16,20 +16,20 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from django_raftsqlite.common.encryption import MAGIC, NO_KEY, KeyFile, new_key
-from django_raftsqlite.common.protocols import NEWEST
-from django_raftsqlite.node.api import ArchiveConfig
-from django_raftsqlite.node.integrity.divergence import Digests
-from django_raftsqlite.node.interfaces import Tick
-from django_raftsqlite.node.log import archive as archiving
-from django_raftsqlite.node.log.archive import Archiver
-from django_raftsqlite.node.log.archive_fetch import (
+from django_raftsqlite.core.common.encryption import MAGIC, NO_KEY, KeyFile, new_key
+from django_raftsqlite.core.common.protocols import NEWEST
+from django_raftsqlite.core.node.api import ArchiveConfig
+from django_raftsqlite.core.node.integrity.divergence import Digests
+from django_raftsqlite.core.node.interfaces import Tick
+from django_raftsqlite.core.node.log import archive as archiving
+from django_raftsqlite.core.node.log.archive import Archiver
+from django_raftsqlite.core.node.log.archive_fetch import (
     ANSWER_TIMEOUT_SECONDS,
     FETCH_TIMEOUT_SECONDS,
     EntryFetcher,
 )
-from django_raftsqlite.node.log.archive_keys import TURNED_OFF
-from django_raftsqlite.node.log.archive_segments import (
+from django_raftsqlite.core.node.log.archive_keys import TURNED_OFF
+from django_raftsqlite.core.node.log.archive_segments import (
     LARGEST,
     BadSegment,
     LogEntry,
@@ -40,12 +40,12 @@ from django_raftsqlite.node.log.archive_segments import (
     folder_of,
     parse_name,
 )
-from django_raftsqlite.node.log.compaction import Hold
-from django_raftsqlite.node.messages.members import Message
-from django_raftsqlite.node.threads import Applied
-from django_raftsqlite.raft.config import RaftView
-from django_raftsqlite.raft.members import Members
-from django_raftsqlite.sqlite.tables import Archive
+from django_raftsqlite.core.node.log.compaction import Hold
+from django_raftsqlite.core.node.messages.members import Message
+from django_raftsqlite.core.node.threads import Applied
+from django_raftsqlite.core.raft.config import RaftView
+from django_raftsqlite.core.raft.members import Members
+from django_raftsqlite.core.sqlite.tables import Archive
 from tests.support.clocks import Clock
 from tests.support.seeds import choose_seed
 

@@ -6,15 +6,15 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.node.apply import attempts
-from django_raftsqlite.node.apply.attempts import (
+from django_raftsqlite.core.node.apply import attempts
+from django_raftsqlite.core.node.apply.attempts import (
     FIRST_PAUSE_SECONDS,
     MAX_PAUSE_SECONDS,
     ApplyAttempt,
     Attempts,
     last_attempt,
 )
-from django_raftsqlite.node.integrity import note
+from django_raftsqlite.core.node.integrity import note
 
 APPLIED = 7
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.node.telemetry.catching_up import CatchingUp
+from django_raftsqlite.core.node.telemetry.catching_up import CatchingUp
 from tests.support.clocks import set_time
 
 

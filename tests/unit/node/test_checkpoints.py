@@ -14,12 +14,12 @@ from types import SimpleNamespace
 import apsw
 import pytest
 
-from django_raftsqlite.node.api import Moved
-from django_raftsqlite.node.apply.checkpoints import QUIET_SECONDS, WARN_AFTER_SECONDS, Checkpoints
-from django_raftsqlite.node.apply.speculation import WriterArbiter
-from django_raftsqlite.node.cluster.lease import WriteLockRequest
-from django_raftsqlite.sqlite.determinism.connections import Snapshot, open_reader
-from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
+from django_raftsqlite.core.node.api import Moved
+from django_raftsqlite.core.node.apply.checkpoints import QUIET_SECONDS, WARN_AFTER_SECONDS, Checkpoints
+from django_raftsqlite.core.node.apply.speculation import WriterArbiter
+from django_raftsqlite.core.node.cluster.lease import WriteLockRequest
+from django_raftsqlite.core.sqlite.determinism.connections import Snapshot, open_reader
+from django_raftsqlite.core.sqlite.dry_run.speculative import SpeculativeConnection
 from tests.support.clocks import set_time
 from tests.support.nodes import eventually
 from tests.unit.sqlite.replay import REGISTRARS, Replica, open_origin, statement

@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.node.interfaces import Tick
-from django_raftsqlite.node.start import clock_file
-from django_raftsqlite.node.start.clock_file import AHEAD_MS, NAME, SETTING_MS, ClockFile, host_time
-from django_raftsqlite.node.telemetry.clocks import LogTime
+from django_raftsqlite.core.node.interfaces import Tick
+from django_raftsqlite.core.node.start import clock_file
+from django_raftsqlite.core.node.start.clock_file import AHEAD_MS, NAME, SETTING_MS, ClockFile, host_time
+from django_raftsqlite.core.node.telemetry.clocks import LogTime
 from tests.support.clocks import Clock
 
 DAY = 86_400

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from django_raftsqlite.node.telemetry.clocks import EXPIRY_SECONDS, Clocks, DeadlineClock, LogTime
+from django_raftsqlite.core.node.telemetry.clocks import EXPIRY_SECONDS, Clocks, DeadlineClock, LogTime
 from tests.support.clocks import Clock, set_time
 
 # The other members

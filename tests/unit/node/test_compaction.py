@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.node.log.compaction import (
+from django_raftsqlite.core.node.log.compaction import (
     CHECK_INTERVAL_SECONDS,
     RETRY_AFTER_SECONDS,
     TRUNCATE_INTERVAL_SECONDS,
@@ -16,7 +16,7 @@ from django_raftsqlite.node.log.compaction import (
     Hold,
     Truncation,
 )
-from django_raftsqlite.raft.config import RaftView
+from django_raftsqlite.core.raft.config import RaftView
 from tests.support.clocks import set_time
 
 

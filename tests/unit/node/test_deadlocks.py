@@ -3,9 +3,9 @@
 import random
 from itertools import pairwise, permutations
 
-from django_raftsqlite.node.messages.locks import Owner
-from django_raftsqlite.node.rows.deadlocks import find_cycles
-from django_raftsqlite.node.rows.lock_table import Holder
+from django_raftsqlite.core.node.messages.locks import Owner
+from django_raftsqlite.core.node.rows.deadlocks import find_cycles
+from django_raftsqlite.core.node.rows.lock_table import Holder
 from tests.support.seeds import choose_seed
 
 

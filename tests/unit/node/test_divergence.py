@@ -12,13 +12,13 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.exceptions import Unavailable
-from django_raftsqlite.node.integrity import divergence
-from django_raftsqlite.node.integrity.divergence import Digests, Divergence, majority
-from django_raftsqlite.node.integrity.suspect import NAME, SuspectMarker
-from django_raftsqlite.node.interfaces import Tick
-from django_raftsqlite.raft.config import RaftView
-from django_raftsqlite.raft.members import Members
+from django_raftsqlite.core.exceptions import Unavailable
+from django_raftsqlite.core.node.integrity import divergence
+from django_raftsqlite.core.node.integrity.divergence import Digests, Divergence, majority
+from django_raftsqlite.core.node.integrity.suspect import NAME, SuspectMarker
+from django_raftsqlite.core.node.interfaces import Tick
+from django_raftsqlite.core.raft.config import RaftView
+from django_raftsqlite.core.raft.members import Members
 from tests.support.clocks import set_time
 from tests.support.deadlines import scaled
 from tests.support.seeds import choose_seed

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections import deque
 
-from django_raftsqlite.node.events import Events
+from django_raftsqlite.core.node.events import Events
 from tests.support.deadlines import scaled
 
 DEADLINE = scaled(20.0)

@@ -6,9 +6,9 @@ import threading
 
 import pytest
 
-from django_raftsqlite.node.exactly_once import IDLE_SECONDS, Origin
-from django_raftsqlite.node.requests import Request
-from django_raftsqlite.sqlite.replay.parts import Encoded
+from django_raftsqlite.core.node.exactly_once import IDLE_SECONDS, Origin
+from django_raftsqlite.core.node.requests import Request
+from django_raftsqlite.core.sqlite.replay.parts import Encoded
 from tests.support.clocks import Clock
 
 

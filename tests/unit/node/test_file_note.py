@@ -13,10 +13,10 @@ from pathlib import Path
 import apsw
 import pytest
 
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.integrity import note
-from django_raftsqlite.node.integrity.note import FileNote
-from django_raftsqlite.sqlite.replay.machine import StateMachine
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.integrity import note
+from django_raftsqlite.core.node.integrity.note import FileNote
+from django_raftsqlite.core.sqlite.replay.machine import StateMachine
 from tests.support.syncing import watch_fsync
 
 

@@ -6,11 +6,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from django_raftsqlite.node.cluster.groupcommit import LINGER_SECONDS, MAX_COMMITS, MAX_HOLD_SECONDS, GroupCommit
-from django_raftsqlite.node.exactly_once import Origin
-from django_raftsqlite.node.requests import PendingRequest
-from django_raftsqlite.sqlite.entry import Outcome, Status
-from django_raftsqlite.sqlite.replay.parts import Encoded
+from django_raftsqlite.core.node.cluster.groupcommit import LINGER_SECONDS, MAX_COMMITS, MAX_HOLD_SECONDS, GroupCommit
+from django_raftsqlite.core.node.exactly_once import Origin
+from django_raftsqlite.core.node.requests import PendingRequest
+from django_raftsqlite.core.sqlite.entry import Outcome, Status
+from django_raftsqlite.core.sqlite.replay.parts import Encoded
 from tests.support.clocks import set_time
 
 

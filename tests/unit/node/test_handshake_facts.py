@@ -9,10 +9,10 @@ import django
 import pytest
 
 from django_raftsqlite.configuration.sql import register_django_functions
-from django_raftsqlite.node.start import facts
-from django_raftsqlite.node.start.facts import handshake_facts
-from django_raftsqlite.raft.net.handshake import MAX_FACT_LENGTH, Identity
-from django_raftsqlite.sqlite.determinism import capabilities
+from django_raftsqlite.core.node.start import facts
+from django_raftsqlite.core.node.start.facts import handshake_facts
+from django_raftsqlite.core.raft.net.handshake import MAX_FACT_LENGTH, Identity
+from django_raftsqlite.core.sqlite.determinism import capabilities
 
 
 def registrar(connection: object) -> None:

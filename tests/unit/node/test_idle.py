@@ -2,9 +2,9 @@
 
 import pytest
 
+from django_raftsqlite.core.node import host
+from django_raftsqlite.core.node.cluster.leader import Leader
 from django_raftsqlite.dbapi import Connection
-from django_raftsqlite.node import host
-from django_raftsqlite.node.cluster.leader import Leader
 from tests.support.nodes import InProcessNodes, eventually
 
 pytestmark = pytest.mark.slow

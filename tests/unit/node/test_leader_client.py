@@ -12,22 +12,22 @@ from unittest.mock import Mock
 
 import msgpack
 
-from django_raftsqlite.common.timing import RECLAIM_SECONDS
-from django_raftsqlite.node.cluster.health import Health, RequestRefused
-from django_raftsqlite.node.cluster.leader import Leader
-from django_raftsqlite.node.cluster.leader_client import LeaderClient, PendingItem
-from django_raftsqlite.node.cluster.lease import LeaseQueue, WriteLockRequest
-from django_raftsqlite.node.cluster.member_reports import MemberReports
-from django_raftsqlite.node.cluster.read_lease import ReadLeaseClient
-from django_raftsqlite.node.cluster.staleness import Staleness
-from django_raftsqlite.node.exactly_once import Origin
-from django_raftsqlite.node.messages.members import Message
-from django_raftsqlite.node.requests import PendingRequest, Request, Requests
-from django_raftsqlite.node.telemetry.clocks import Clocks, DeadlineClock, LogTime
-from django_raftsqlite.node.threads import Applied
-from django_raftsqlite.raft.config import RaftView
-from django_raftsqlite.sqlite.entry import ItemKind, decode_entry
-from django_raftsqlite.sqlite.replay.parts import Encoded, decode_part
+from django_raftsqlite.core.common.timing import RECLAIM_SECONDS
+from django_raftsqlite.core.node.cluster.health import Health, RequestRefused
+from django_raftsqlite.core.node.cluster.leader import Leader
+from django_raftsqlite.core.node.cluster.leader_client import LeaderClient, PendingItem
+from django_raftsqlite.core.node.cluster.lease import LeaseQueue, WriteLockRequest
+from django_raftsqlite.core.node.cluster.member_reports import MemberReports
+from django_raftsqlite.core.node.cluster.read_lease import ReadLeaseClient
+from django_raftsqlite.core.node.cluster.staleness import Staleness
+from django_raftsqlite.core.node.exactly_once import Origin
+from django_raftsqlite.core.node.messages.members import Message
+from django_raftsqlite.core.node.requests import PendingRequest, Request, Requests
+from django_raftsqlite.core.node.telemetry.clocks import Clocks, DeadlineClock, LogTime
+from django_raftsqlite.core.node.threads import Applied
+from django_raftsqlite.core.raft.config import RaftView
+from django_raftsqlite.core.sqlite.entry import ItemKind, decode_entry
+from django_raftsqlite.core.sqlite.replay.parts import Encoded, decode_part
 from tests.support.clocks import set_time
 
 MEMBERS = ("n1", "n2", "n3")

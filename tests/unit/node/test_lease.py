@@ -10,17 +10,17 @@ from collections.abc import Callable
 
 import pytest
 
-from django_raftsqlite.exceptions import LeaseTimeout
-from django_raftsqlite.node.cluster.health import RequestRefused
-from django_raftsqlite.node.cluster.lease import (
+from django_raftsqlite.core.exceptions import LeaseTimeout
+from django_raftsqlite.core.node.cluster.health import RequestRefused
+from django_raftsqlite.core.node.cluster.lease import (
     UNUSABLE_LEASE_SECONDS,
     Behind,
     LeaseQueue,
     WriteLockRequest,
     take_write_lock,
 )
-from django_raftsqlite.node.interfaces import Host
-from django_raftsqlite.node.threads import Applied
+from django_raftsqlite.core.node.interfaces import Host
+from django_raftsqlite.core.node.threads import Applied
 from tests.support.clocks import set_time
 
 
@@ -394,7 +394,7 @@ def test_who_is_deferred_until_the_time_is_up_is_told_that_its_node_is_behind() 
 def test_writers_that_are_announced_with_the_grant_may_be_as_old_as_the_claim(
     leader: Leader, monkeypatch: pytest.MonkeyPatch, run: float, oldest: float
 ) -> None:
-    monkeypatch.setattr("django_raftsqlite.node.cluster.lease.monotonic", lambda: now)
+    monkeypatch.setattr("django_raftsqlite.core.node.cluster.lease.monotonic", lambda: now)
     now = 10.0
     leader.turns.take(first := write_lock("first"))
     now = 40.0

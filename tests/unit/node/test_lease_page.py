@@ -4,10 +4,10 @@ from math import inf
 
 import pytest
 
-from django_raftsqlite.common.clock import boottime
-from django_raftsqlite.node.attach import lease_page
-from django_raftsqlite.node.attach.lease_page import NAME, PageReader, PageWriter
-from django_raftsqlite.node.threads import Applied
+from django_raftsqlite.core.common.clock import boottime
+from django_raftsqlite.core.node.attach import lease_page
+from django_raftsqlite.core.node.attach.lease_page import NAME, PageReader, PageWriter
+from django_raftsqlite.core.node.threads import Applied
 
 LONG = 1000.0
 

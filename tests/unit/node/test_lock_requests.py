@@ -2,10 +2,10 @@
 
 import pytest
 
-from django_raftsqlite.node.messages.locks import Access, Action, Ids, LockCall, Owner, Reply
-from django_raftsqlite.node.rows.lock_manager import LockManager
-from django_raftsqlite.sqlite.entry import RowLock
-from django_raftsqlite.sqlite.lock_modes import LOCKED
+from django_raftsqlite.core.node.messages.locks import Access, Action, Ids, LockCall, Owner, Reply
+from django_raftsqlite.core.node.rows.lock_manager import LockManager
+from django_raftsqlite.core.sqlite.entry import RowLock
+from django_raftsqlite.core.sqlite.lock_modes import LOCKED
 
 
 def test_a_commit_enters_the_log_although_it_ends_the_wait_of_its_owners_abandoned_list():

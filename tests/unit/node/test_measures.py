@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.events import Events, LeaderChanged, MemberChanged, NodeReady
-from django_raftsqlite.node.telemetry.measures import (
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.events import Events, LeaderChanged, MemberChanged, NodeReady
+from django_raftsqlite.core.node.telemetry.measures import (
     DISK_CHECK_INTERVAL_SECONDS,
     LAST_BACKUP,
     LastBackup,
@@ -17,8 +17,8 @@ from django_raftsqlite.node.telemetry.measures import (
     newest,
     read_last_backup,
 )
-from django_raftsqlite.raft.config import RaftView
-from django_raftsqlite.raft.members import Member, Members, Role
+from django_raftsqlite.core.raft.config import RaftView
+from django_raftsqlite.core.raft.members import Member, Members, Role
 from tests.support.clocks import Clock
 
 

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.exceptions import CommitOutcomeUnknown, LeaseTimeout, Unavailable
-from django_raftsqlite.node.api import LeaseLost
-from django_raftsqlite.node.telemetry.metrics import (
+from django_raftsqlite.core.exceptions import CommitOutcomeUnknown, LeaseTimeout, Unavailable
+from django_raftsqlite.core.node.api import LeaseLost
+from django_raftsqlite.core.node.telemetry.metrics import (
     ENDS,
     NOTES,
     POINT_INTERVAL_SECONDS,
@@ -20,7 +20,7 @@ from django_raftsqlite.node.telemetry.metrics import (
     end_of,
     quantile,
 )
-from django_raftsqlite.sqlite.entry import Outcome, Status
+from django_raftsqlite.core.sqlite.entry import Outcome, Status
 from tests.support.clocks import Clock
 
 DEADLINE = 20.0

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.cluster.preference import (
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.cluster.preference import (
     PAUSE_SECONDS,
     SHORT_TENURE_SECONDS,
     STEADY_SECONDS,

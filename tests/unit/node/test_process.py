@@ -10,15 +10,29 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.exceptions import CommitOutcomeUnknown, HostLost, LeaseTimeout, OperationalError, Unavailable
-from django_raftsqlite.node import backends
-from django_raftsqlite.node.api import LeaseLost, Moved, NodeConfig
-from django_raftsqlite.node.backends import Backends
-from django_raftsqlite.node.integrity.suspect import SuspectMarker
-from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.node.requests import OriginClosed, Request
-from django_raftsqlite.sqlite.entry import Base, Outcome, RequestId, Result, Statement, Status, decode_transaction
-from django_raftsqlite.sqlite.errors import StatementError
+from django_raftsqlite.core.exceptions import (
+    CommitOutcomeUnknown,
+    HostLost,
+    LeaseTimeout,
+    OperationalError,
+    Unavailable,
+)
+from django_raftsqlite.core.node import backends
+from django_raftsqlite.core.node.api import LeaseLost, Moved, NodeConfig
+from django_raftsqlite.core.node.backends import Backends
+from django_raftsqlite.core.node.integrity.suspect import SuspectMarker
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.node.requests import OriginClosed, Request
+from django_raftsqlite.core.sqlite.entry import (
+    Base,
+    Outcome,
+    RequestId,
+    Result,
+    Statement,
+    Status,
+    decode_transaction,
+)
+from django_raftsqlite.core.sqlite.errors import StatementError
 
 DONE = Outcome(Status.DONE, Result(rowcount=1))
 BASE = Base(bytes(16), 7, bytes(24))
@@ -359,7 +373,7 @@ def test_the_age_of_the_state_is_asked_for_only_when_half_of_what_is_allowed_has
 ) -> None:
     """So that most "bounded" reads of an attached process cost no message to its host."""
     now = 50.0
-    monkeypatch.setattr("django_raftsqlite.node.process.boottime", lambda: now)
+    monkeypatch.setattr("django_raftsqlite.core.node.process.boottime", lambda: now)
     backend = FakeBackend()
     backend.ages = [1.0, 0.0, 0.5]
     node = Node(tmp_path, backend)

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.node.interfaces import Tick
-from django_raftsqlite.node.protocol import Protocol, describe_blockers
-from django_raftsqlite.raft.config import RaftView
-from django_raftsqlite.raft.members import Members
+from django_raftsqlite.core.node.interfaces import Tick
+from django_raftsqlite.core.node.protocol import Protocol, describe_blockers
+from django_raftsqlite.core.raft.config import RaftView
+from django_raftsqlite.core.raft.members import Members
 
 MEMBERS = ("a:1", "b:1", "c:1")
 

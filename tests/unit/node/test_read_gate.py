@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.integrity import note
-from django_raftsqlite.node.integrity.note import FileNote
-from django_raftsqlite.node.integrity.start_gate import ReadGate
-from django_raftsqlite.node.threads import Applied
-from django_raftsqlite.raft.config import RaftView
-from django_raftsqlite.raft.members import Members
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.integrity import note
+from django_raftsqlite.core.node.integrity.note import FileNote
+from django_raftsqlite.core.node.integrity.start_gate import ReadGate
+from django_raftsqlite.core.node.threads import Applied
+from django_raftsqlite.core.raft.config import RaftView
+from django_raftsqlite.core.raft.members import Members
 
 
 class Node:

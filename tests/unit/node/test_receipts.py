@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from django_raftsqlite.node.cluster.receipts import Receipts
-from django_raftsqlite.node.threads import Applied
-from django_raftsqlite.raft.config import RaftView
+from django_raftsqlite.core.node.cluster.receipts import Receipts
+from django_raftsqlite.core.node.threads import Applied
+from django_raftsqlite.core.raft.config import RaftView
 
 
 class Member:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from django_raftsqlite.node.requests import PendingRequest, Request, Requests
-from django_raftsqlite.sqlite.entry import Outcome, RequestId, Status
+from django_raftsqlite.core.node.requests import PendingRequest, Request, Requests
+from django_raftsqlite.core.sqlite.entry import Outcome, RequestId, Status
 
 DONE = Outcome(Status.DONE)
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from django_raftsqlite.node.cluster.sequencer import MAX_BATCH_ITEMS, RUN_SECONDS, Lease, QueuedItem, Sequencer
-from django_raftsqlite.sqlite.entry import Item, ItemKind, RequestId
-from django_raftsqlite.sqlite.replay.locks import LockAction, LockRequest, SentLockRequest
+from django_raftsqlite.core.node.cluster.sequencer import MAX_BATCH_ITEMS, RUN_SECONDS, Lease, QueuedItem, Sequencer
+from django_raftsqlite.core.sqlite.entry import Item, ItemKind, RequestId
+from django_raftsqlite.core.sqlite.replay.locks import LockAction, LockRequest, SentLockRequest
 
 FOREVER = float("inf")
 

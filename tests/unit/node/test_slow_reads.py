@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from django_raftsqlite.node.reads import slow_reads
-from django_raftsqlite.node.reads.slow_reads import SlowReads
+from django_raftsqlite.core.node.reads import slow_reads
+from django_raftsqlite.core.node.reads.slow_reads import SlowReads
 
 
 @pytest.fixture

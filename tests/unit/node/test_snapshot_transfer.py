@@ -12,19 +12,19 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.node.log import snapshot_target
-from django_raftsqlite.node.log.snapshot_source import (
+from django_raftsqlite.core.node.log import snapshot_target
+from django_raftsqlite.core.node.log.snapshot_source import (
     KEEP_SECONDS,
     KEEP_TAKEN_SECONDS,
     PART,
     RETRY_SECONDS,
     SnapshotSource,
 )
-from django_raftsqlite.node.log.snapshot_target import SOURCE_TIMEOUT_SECONDS, SnapshotTarget
-from django_raftsqlite.node.messages.members import Message
-from django_raftsqlite.node.threads import Worker
-from django_raftsqlite.raft.config import RaftView
-from django_raftsqlite.sqlite.file.copying import Copied, Layout, NoSpace
+from django_raftsqlite.core.node.log.snapshot_target import SOURCE_TIMEOUT_SECONDS, SnapshotTarget
+from django_raftsqlite.core.node.messages.members import Message
+from django_raftsqlite.core.node.threads import Worker
+from django_raftsqlite.core.raft.config import RaftView
+from django_raftsqlite.core.sqlite.file.copying import Copied, Layout, NoSpace
 from tests.support.clocks import set_time
 
 LAYOUT = Layout(4096, "UTF-8")

@@ -10,12 +10,12 @@ from pathlib import Path
 import apsw
 import pytest
 
-from django_raftsqlite.node.api import LeaseLost, LockTimeouts, Moved
-from django_raftsqlite.node.apply.speculation import MAX_PENDING_COMMITS, WriterArbiter
-from django_raftsqlite.node.cluster.lease import WriteLockRequest
-from django_raftsqlite.node.requests import Request
-from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
-from django_raftsqlite.sqlite.entry import (
+from django_raftsqlite.core.node.api import LeaseLost, LockTimeouts, Moved
+from django_raftsqlite.core.node.apply.speculation import MAX_PENDING_COMMITS, WriterArbiter
+from django_raftsqlite.core.node.cluster.lease import WriteLockRequest
+from django_raftsqlite.core.node.requests import Request
+from django_raftsqlite.core.sqlite.dry_run.speculative import SpeculativeConnection
+from django_raftsqlite.core.sqlite.entry import (
     Base,
     Item,
     ItemKind,
@@ -24,7 +24,7 @@ from django_raftsqlite.sqlite.entry import (
     Result,
     result_digest,
 )
-from django_raftsqlite.sqlite.errors import StatementError
+from django_raftsqlite.core.sqlite.errors import StatementError
 from tests.support.entries import encode_transaction
 from tests.unit.sqlite.replay import ORIGIN, Replica, encoded, open_origin, statement
 
@@ -80,7 +80,7 @@ class Arbiter:
 @pytest.fixture
 def arbiter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Arbiter]:
     monkeypatch.setattr(
-        "django_raftsqlite.node.apply.speculation.MAX_WORK_SECONDS", math.inf
+        "django_raftsqlite.core.node.apply.speculation.MAX_WORK_SECONDS", math.inf
     )  # the machine may stand still
     arbiter = Arbiter(tmp_path / "db.sqlite3")
     yield arbiter

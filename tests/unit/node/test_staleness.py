@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from math import inf
 
-from django_raftsqlite.common.clock import boottime
-from django_raftsqlite.node.cluster.staleness import KEPT, Staleness
-from django_raftsqlite.node.threads import Applied
+from django_raftsqlite.core.common.clock import boottime
+from django_raftsqlite.core.node.cluster.staleness import KEPT, Staleness
+from django_raftsqlite.core.node.threads import Applied
 from tests.support.clocks import set_time
 
 

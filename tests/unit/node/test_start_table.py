@@ -7,12 +7,22 @@ from pathlib import Path
 import pytest
 
 from django_raftsqlite.configuration.following import FirstGroup
-from django_raftsqlite.exceptions import OperationalError
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.start.gate import check_before_folder
-from django_raftsqlite.node.start.refusals import explain
-from django_raftsqlite.node.start.table import ROWS, Caller, Course, File, Log, Obstacle, Settings, Situation, decide
-from django_raftsqlite.node.telemetry.releases import RELEASE_FILE
+from django_raftsqlite.core.exceptions import OperationalError
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.start.gate import check_before_folder
+from django_raftsqlite.core.node.start.refusals import explain
+from django_raftsqlite.core.node.start.table import (
+    ROWS,
+    Caller,
+    Course,
+    File,
+    Log,
+    Obstacle,
+    Settings,
+    Situation,
+    decide,
+)
+from django_raftsqlite.core.node.telemetry.releases import RELEASE_FILE
 
 ALL = [Situation(*states) for states in product(Log, File, Settings, Caller)]
 STARTS = [each for each in ALL if isinstance(decide(each), Course)]

@@ -8,16 +8,16 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.management.text import outcome_of
-from django_raftsqlite.node.integrity.verification import (
+from django_raftsqlite.core.node.integrity.verification import (
     ORDER_INTERVAL_SECONDS,
     RESULT_TIMEOUT_SECONDS,
     StartupComparison,
     Verification,
 )
-from django_raftsqlite.node.interfaces import Tick
-from django_raftsqlite.raft.config import RaftView
-from django_raftsqlite.raft.members import Members
+from django_raftsqlite.core.node.interfaces import Tick
+from django_raftsqlite.core.raft.config import RaftView
+from django_raftsqlite.core.raft.members import Members
+from django_raftsqlite.management.text import outcome_of
 from tests.support.clocks import set_time
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from django_raftsqlite.node.api import UNLIMITED, LockTimeouts
-from django_raftsqlite.node.apply.overtime import Running
-from django_raftsqlite.node.cluster.lease import WriteLockRequest
+from django_raftsqlite.core.node.api import UNLIMITED, LockTimeouts
+from django_raftsqlite.core.node.apply.overtime import Running
+from django_raftsqlite.core.node.cluster.lease import WriteLockRequest
 from tests.support.clocks import set_time
 
 BLOCK, TRIED = LockTimeouts(5.0), LockTimeouts(5.0, 65.0, autocommit=True)

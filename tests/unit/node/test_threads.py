@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from django_raftsqlite.node.threads import Applied, Latch
+from django_raftsqlite.core.node.threads import Applied, Latch
 
 
 class Left:

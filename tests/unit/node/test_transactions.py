@@ -6,11 +6,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from django_raftsqlite.node.api import Author, Ended, Moved
-from django_raftsqlite.node.cluster.lease import LeaseQueue, WriteLockRequest
-from django_raftsqlite.node.cluster.transactions import COMMITTED, REMEMBERED, ROLLED_BACK, Transactions
-from django_raftsqlite.node.interfaces import Host
-from django_raftsqlite.node.rows.lock_client import LockClient
+from django_raftsqlite.core.node.api import Author, Ended, Moved
+from django_raftsqlite.core.node.cluster.lease import LeaseQueue, WriteLockRequest
+from django_raftsqlite.core.node.cluster.transactions import COMMITTED, REMEMBERED, ROLLED_BACK, Transactions
+from django_raftsqlite.core.node.interfaces import Host
+from django_raftsqlite.core.node.rows.lock_client import LockClient
 
 
 @pytest.fixture

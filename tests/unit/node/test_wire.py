@@ -7,9 +7,9 @@ from concurrent.futures import Future
 
 import pytest
 
-from django_raftsqlite.common.interruptions import InternalTimeoutError, is_done, is_interruption
-from django_raftsqlite.node.attach import wire
-from django_raftsqlite.sqlite.entry import pack
+from django_raftsqlite.core.common.interruptions import InternalTimeoutError, is_done, is_interruption
+from django_raftsqlite.core.node.attach import wire
+from django_raftsqlite.core.sqlite.entry import pack
 from tests.support.deadlines import scaled
 
 

@@ -6,8 +6,8 @@ from contextlib import closing
 
 import apsw
 
-from django_raftsqlite.raft.storage import log as raft_log
-from django_raftsqlite.raft.storage.abort_records import (
+from django_raftsqlite.core.raft.storage import log as raft_log
+from django_raftsqlite.core.raft.storage.abort_records import (
     AbortPhase,
     AbortRecord,
     Verdict,
@@ -15,7 +15,7 @@ from django_raftsqlite.raft.storage.abort_records import (
     encode_abort_record,
     verdicts,
 )
-from django_raftsqlite.raft.storage.log import RaftLog
+from django_raftsqlite.core.raft.storage.log import RaftLog
 
 PROPOSED, CARRIED = AbortRecord(7, AbortPhase.PROPOSED, 5, b"x"), AbortRecord(9, AbortPhase.CARRIED, 5, b"x")
 

@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from django_raftsqlite.raft.members import Member, Members, Role
-from django_raftsqlite.raft.storage import flatfile
-from django_raftsqlite.raft.storage.log import CONFIGURATION, LogFault, RaftLog
+from django_raftsqlite.core.raft.members import Member, Members, Role
+from django_raftsqlite.core.raft.storage import flatfile
+from django_raftsqlite.core.raft.storage.log import CONFIGURATION, LogFault, RaftLog
 from tests.support.scratch import scratch_folder
 
 

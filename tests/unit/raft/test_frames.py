@@ -10,7 +10,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from django_raftsqlite.raft.net.frames import KEEPALIVE, MAX_FRAME, MAX_HELLO, FrameDecoder, FrameEncoder, FrameError
+from django_raftsqlite.core.raft.net.frames import (
+    KEEPALIVE,
+    MAX_FRAME,
+    MAX_HELLO,
+    FrameDecoder,
+    FrameEncoder,
+    FrameError,
+)
 
 _values = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.binary(max_size=50) | st.text(max_size=20),

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.raft.net.frames import MAX_HELLO
-from django_raftsqlite.raft.net.handshake import (
+from django_raftsqlite.core.raft.net.frames import MAX_HELLO
+from django_raftsqlite.core.raft.net.handshake import (
     Certificate,
     Handshake,
     HandshakeError,

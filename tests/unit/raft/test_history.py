@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.raft.net.handshake import MAX_FACT_LENGTH
-from django_raftsqlite.raft.net.history import committed, log_end, marks, parting
-from django_raftsqlite.raft.storage.log import LogFault, RaftLog
+from django_raftsqlite.core.raft.net.handshake import MAX_FACT_LENGTH
+from django_raftsqlite.core.raft.net.history import committed, log_end, marks, parting
+from django_raftsqlite.core.raft.storage.log import LogFault, RaftLog
 
 
 def log_of(path: Path, entries: str, *, committed: int | None = None) -> RaftLog:

@@ -7,12 +7,12 @@ import apsw
 import msgpack
 import pytest
 
-from django_raftsqlite.raft.engine.filter import ProtocolViolation, _without_what_is_held
-from django_raftsqlite.raft.member.bootstrap import readdress
-from django_raftsqlite.raft.member.elections import Elections
-from django_raftsqlite.raft.members import ChangeRefused, Members
-from django_raftsqlite.raft.storage.log import CONFIGURATION, LogFault, RaftLog
-from django_raftsqlite.raft.storage.milestones import Milestones
+from django_raftsqlite.core.raft.engine.filter import ProtocolViolation, _without_what_is_held
+from django_raftsqlite.core.raft.member.bootstrap import readdress
+from django_raftsqlite.core.raft.member.elections import Elections
+from django_raftsqlite.core.raft.members import ChangeRefused, Members
+from django_raftsqlite.core.raft.storage.log import CONFIGURATION, LogFault, RaftLog
+from django_raftsqlite.core.raft.storage.milestones import Milestones
 
 ENTRIES = [(b"\0%d" % index, index, 1) for index in range(1, 7)]
 

@@ -7,8 +7,8 @@ import itertools
 import msgpack
 import pytest
 
-from django_raftsqlite.raft.member.membership import CatchUp, admitted, check, unbound
-from django_raftsqlite.raft.members import MAX_MEMBERS, ChangeRefused, Member, Members, Role, check_address
+from django_raftsqlite.core.raft.member.membership import CatchUp, admitted, check, unbound
+from django_raftsqlite.core.raft.members import MAX_MEMBERS, ChangeRefused, Member, Members, Role, check_address
 
 ONE, TWO = b"1" * 16, b"2" * 16
 

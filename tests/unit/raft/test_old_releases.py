@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from django_raftsqlite.raft.net.handshake import Handshake, HandshakeError, Identity, Unfit
+from django_raftsqlite.core.raft.net.handshake import Handshake, HandshakeError, Identity, Unfit
 
 LOW, HIGH = "127.0.0.1:7101", "127.0.0.1:7102"
 

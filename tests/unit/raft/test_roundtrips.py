@@ -6,7 +6,7 @@ from itertools import pairwise
 
 import pytest
 
-from django_raftsqlite.raft.member.roundtrips import MAX_TIMEOUT_SECONDS, ROUND_TRIP_FACTOR, RoundTrips
+from django_raftsqlite.core.raft.member.roundtrips import MAX_TIMEOUT_SECONDS, ROUND_TRIP_FACTOR, RoundTrips
 
 
 def measured(**seconds: float) -> RoundTrips:

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from django_raftsqlite.raft.thread import LoopThread
+from django_raftsqlite.core.raft.thread import LoopThread
 from tests.support.deadlines import scaled
 
 DEADLINE = scaled(20.0)

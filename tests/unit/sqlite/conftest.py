@@ -36,4 +36,4 @@ def replica(make_replica: Callable[..., Replica]) -> Replica:
 @pytest.fixture
 def long_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     """A pause of the process does not interrupt a batch. For tests that have no applier to repeat its entries."""
-    monkeypatch.setattr("django_raftsqlite.sqlite.replay.machine.MAX_BATCH_SECONDS", 60)
+    monkeypatch.setattr("django_raftsqlite.core.sqlite.replay.machine.MAX_BATCH_SECONDS", 60)

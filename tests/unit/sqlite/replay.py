@@ -9,9 +9,9 @@ from typing import Any
 import msgpack
 from django.db.backends.sqlite3._functions import register as django_functions
 
-from django_raftsqlite.sqlite.determinism.connections import open_reader
-from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
-from django_raftsqlite.sqlite.entry import (
+from django_raftsqlite.core.sqlite.determinism.connections import open_reader
+from django_raftsqlite.core.sqlite.determinism.functions import FunctionRegistry
+from django_raftsqlite.core.sqlite.entry import (
     Base,
     Entry,
     Item,
@@ -24,11 +24,11 @@ from django_raftsqlite.sqlite.entry import (
     Status,
     encode_entry,
 )
-from django_raftsqlite.sqlite.replay.machine import StateMachine
-from django_raftsqlite.sqlite.replay.parts import Part, encode_part
-from django_raftsqlite.sqlite.replay.restoring import SentFile
-from django_raftsqlite.sqlite.sql.classify import classify
-from django_raftsqlite.sqlite.sql.direct_writes import KnownSchema
+from django_raftsqlite.core.sqlite.replay.machine import StateMachine
+from django_raftsqlite.core.sqlite.replay.parts import Part, encode_part
+from django_raftsqlite.core.sqlite.replay.restoring import SentFile
+from django_raftsqlite.core.sqlite.sql.classify import classify
+from django_raftsqlite.core.sqlite.sql.direct_writes import KnownSchema
 from tests.support.entries import encode_transaction
 
 ORIGIN = bytes(range(16))

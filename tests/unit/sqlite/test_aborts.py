@@ -9,10 +9,10 @@ from contextlib import closing, contextmanager
 import apsw
 import pytest
 
-from django_raftsqlite.sqlite.entry import Item, ItemKind, RequestId, Status
-from django_raftsqlite.sqlite.errors import ForeignWrite, NodeFault
-from django_raftsqlite.sqlite.replay.aborts import Abort, Cause, RequestFault, encode_abort
-from django_raftsqlite.sqlite.replay.transactions import TransactionRunner
+from django_raftsqlite.core.sqlite.entry import Item, ItemKind, RequestId, Status
+from django_raftsqlite.core.sqlite.errors import ForeignWrite, NodeFault
+from django_raftsqlite.core.sqlite.replay.aborts import Abort, Cause, RequestFault, encode_abort
+from django_raftsqlite.core.sqlite.replay.transactions import TransactionRunner
 
 from .replay import ORIGIN, encoded, use_protocol
 

@@ -11,13 +11,13 @@ from typing import Any
 import apsw
 import pytest
 
-from django_raftsqlite.common.protocols import NEWEST
-from django_raftsqlite.sqlite.determinism.connections import TimeLimit
-from django_raftsqlite.sqlite.entry import Item, RequestId
-from django_raftsqlite.sqlite.errors import NodeFault, NotBatchable
-from django_raftsqlite.sqlite.replay.locks import LockAction, LockRequest, SentLockRequest
-from django_raftsqlite.sqlite.replay.machine import StateMachine
-from django_raftsqlite.sqlite.replay.transactions import TransactionLost
+from django_raftsqlite.core.common.protocols import NEWEST
+from django_raftsqlite.core.sqlite.determinism.connections import TimeLimit
+from django_raftsqlite.core.sqlite.entry import Item, RequestId
+from django_raftsqlite.core.sqlite.errors import NodeFault, NotBatchable
+from django_raftsqlite.core.sqlite.replay.locks import LockAction, LockRequest, SentLockRequest
+from django_raftsqlite.core.sqlite.replay.machine import StateMachine
+from django_raftsqlite.core.sqlite.replay.transactions import TransactionLost
 from tests.lockstep.applying import tables
 
 from .replay import CLOCK, ORIGIN, Replica, close_origin, encoded, expire, open_origin, transaction, use_protocol
@@ -139,7 +139,7 @@ def test_a_brief_group_that_is_interrupted_at_any_step_leaves_no_trace(
         limit._over |= left == 0
         return left == 0
 
-    monkeypatch.setattr("django_raftsqlite.sqlite.file.wal.CHECKPOINT_PAGES", 10**6)
+    monkeypatch.setattr("django_raftsqlite.core.sqlite.file.wal.CHECKPOINT_PAGES", 10**6)
     monkeypatch.setattr(TimeLimit, "STEPS", 1)
     monkeypatch.setattr(TimeLimit, "_is_over", is_over)
     for steps in count():  # round 0 is not interrupted: it fills the caches, so all others take the same steps
@@ -167,7 +167,7 @@ def test_any_group_that_runs_out_of_time_leaves_no_trace(make_replica, monkeypat
         limit._over |= chance.random() < 0.01
         return limit._over
 
-    monkeypatch.setattr("django_raftsqlite.sqlite.replay.machine._BATCH_STEPS", 1)
+    monkeypatch.setattr("django_raftsqlite.core.sqlite.replay.machine._BATCH_STEPS", 1)
     monkeypatch.setattr(TimeLimit, "_is_over", is_over)
     while log:
         try:

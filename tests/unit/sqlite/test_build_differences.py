@@ -15,17 +15,17 @@ from pathlib import Path
 import apsw
 import pytest
 
-from django_raftsqlite.sqlite.determinism import capabilities
-from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
-from django_raftsqlite.sqlite.entry import Parameters
-from django_raftsqlite.sqlite.sql import pragmas
+from django_raftsqlite.core.sqlite.determinism import capabilities
+from django_raftsqlite.core.sqlite.determinism.functions import FunctionRegistry
+from django_raftsqlite.core.sqlite.entry import Parameters
+from django_raftsqlite.core.sqlite.sql import pragmas
 
 WITHOUT_FMA = "glibc.cpu.hwcaps=-AVX2,-FMA,-FMA4,-AVX2_Usable,-FMA_Usable"
 
 
 def elsewhere(expression: str, before: str = "", **environment: str) -> str:
     """What an expression gives in a process with another environment."""
-    imports = "from django_raftsqlite.sqlite.determinism import capabilities as computing"
+    imports = "from django_raftsqlite.core.sqlite.determinism import capabilities as computing"
     program = f"import apsw\n{before}\n{imports}\nprint({expression})"
     command = [sys.executable, "-c", program]
     return subprocess.run(

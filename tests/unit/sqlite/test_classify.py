@@ -8,11 +8,11 @@ from pathlib import Path
 import apsw
 import pytest
 
-from django_raftsqlite.exceptions import NotSupportedError, ProgrammingError
-from django_raftsqlite.sqlite.determinism.connections import SQLiteConnection, open_reader
-from django_raftsqlite.sqlite.sql import classify as module
-from django_raftsqlite.sqlite.sql import pragmas
-from django_raftsqlite.sqlite.sql.classify import (
+from django_raftsqlite.core.exceptions import NotSupportedError, ProgrammingError
+from django_raftsqlite.core.sqlite.determinism.connections import SQLiteConnection, open_reader
+from django_raftsqlite.core.sqlite.sql import classify as module
+from django_raftsqlite.core.sqlite.sql import pragmas
+from django_raftsqlite.core.sqlite.sql.classify import (
     FOR_UPDATE,
     FOR_UPDATE_NOWAIT,
     FOR_UPDATE_SKIP_LOCKED,
@@ -20,7 +20,7 @@ from django_raftsqlite.sqlite.sql.classify import (
     Kind,
     classify,
 )
-from django_raftsqlite.sqlite.text import tokens, traits
+from django_raftsqlite.core.sqlite.text import tokens, traits
 
 from .replay import REGISTRARS, Replica
 

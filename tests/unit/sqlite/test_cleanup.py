@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from django_raftsqlite.core.sqlite.cleanup import Cleanup, cleanup_in
+from django_raftsqlite.core.sqlite.entry import Item, LoggedTransaction, RequestId, Statement
+from django_raftsqlite.core.sqlite.replay.parts import PART_BYTES, encode_pieces
 from django_raftsqlite.management.verbs import once
-from django_raftsqlite.sqlite.cleanup import Cleanup, cleanup_in
-from django_raftsqlite.sqlite.entry import Item, LoggedTransaction, RequestId, Statement
-from django_raftsqlite.sqlite.replay.parts import PART_BYTES, encode_pieces
 from django_raftsqlite.storage import store
 
 TASKS = 'UPDATE "django_tasks_database_dbtaskresult" SET '

@@ -9,12 +9,20 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from django_raftsqlite.common.protocols import NEWEST
-from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
-from django_raftsqlite.sqlite.entry import ChangeFormat, Item, Outcome, SeenChanges, Status, result_digest, with_seen
-from django_raftsqlite.sqlite.errors import StatementError
-from django_raftsqlite.sqlite.replay.digest import Recorder
-from django_raftsqlite.sqlite.replay.transactions import MAX_ROWS
+from django_raftsqlite.core.common.protocols import NEWEST
+from django_raftsqlite.core.sqlite.dry_run.speculative import SpeculativeConnection
+from django_raftsqlite.core.sqlite.entry import (
+    ChangeFormat,
+    Item,
+    Outcome,
+    SeenChanges,
+    Status,
+    result_digest,
+    with_seen,
+)
+from django_raftsqlite.core.sqlite.errors import StatementError
+from django_raftsqlite.core.sqlite.replay.digest import Recorder
+from django_raftsqlite.core.sqlite.replay.transactions import MAX_ROWS
 
 from .replay import REGISTRARS, Replica, statement, use_protocol
 
@@ -175,7 +183,7 @@ class TestMemory:
     def test_a_transaction_that_is_too_large_is_compared_by_its_answers(
         self, author: Author, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr("django_raftsqlite.sqlite.dry_run.speculative.MAX_MEMORY_BYTES", 1000)
+        monkeypatch.setattr("django_raftsqlite.core.sqlite.dry_run.speculative.MAX_MEMORY_BYTES", 1000)
         assert author.run("UPDATE t SET a = a + 1").status is Status.DONE
         assert author.seen == SeenChanges(ChangeFormat.COUNTED, b"")
         assert author.replica.rows("SELECT DISTINCT a FROM t") == [(1,)]
@@ -186,7 +194,7 @@ class TestMemory:
     ) -> None:
         digests = set()
         for limit in (0, 1 << 40):
-            monkeypatch.setattr("django_raftsqlite.sqlite.replay.transactions.MAX_MEMORY_BYTES", limit)
+            monkeypatch.setattr("django_raftsqlite.core.sqlite.replay.transactions.MAX_MEMORY_BYTES", limit)
             replica = make_replica("CREATE TABLE t(id INTEGER PRIMARY KEY, a, b)")
             replica.apply(use_protocol(NEWEST))
             replica.done(FILL.format(rows, "zeroblob(100)"))

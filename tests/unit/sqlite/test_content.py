@@ -9,10 +9,10 @@ from typing import Any
 import apsw
 import pytest
 
-from django_raftsqlite.node.threads import Stopped
-from django_raftsqlite.sqlite.entry import Item, ItemKind
-from django_raftsqlite.sqlite.file import content
-from django_raftsqlite.sqlite.file.content import Content
+from django_raftsqlite.core.node.threads import Stopped
+from django_raftsqlite.core.sqlite.entry import Item, ItemKind
+from django_raftsqlite.core.sqlite.file import content
+from django_raftsqlite.core.sqlite.file.content import Content
 
 from .replay import Replica
 

@@ -11,7 +11,7 @@ from typing import Any
 import apsw
 import pytest
 
-from django_raftsqlite.sqlite.entry import (
+from django_raftsqlite.core.sqlite.entry import (
     Entry,
     Item,
     ItemKind,
@@ -21,11 +21,11 @@ from django_raftsqlite.sqlite.entry import (
     Status,
     encode_entry,
 )
-from django_raftsqlite.sqlite.errors import ForeignWrite, LostWrite, NodeFault
-from django_raftsqlite.sqlite.file import copying
-from django_raftsqlite.sqlite.file.copying import NoSpace, copy_database, inspect_copy
-from django_raftsqlite.sqlite.file.readers import ReaderPool
-from django_raftsqlite.sqlite.replay.machine import StateMachine
+from django_raftsqlite.core.sqlite.errors import ForeignWrite, LostWrite, NodeFault
+from django_raftsqlite.core.sqlite.file import copying
+from django_raftsqlite.core.sqlite.file.copying import NoSpace, copy_database, inspect_copy
+from django_raftsqlite.core.sqlite.file.readers import ReaderPool
+from django_raftsqlite.core.sqlite.replay.machine import StateMachine
 from tests.support.entries import encode_transaction
 
 ORIGIN = b"o" * 16
@@ -164,7 +164,7 @@ def test_who_reads_while_a_copy_is_taken_over_sees_the_old_state_and_then_the_ne
     nodes: list[Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Never an error, nor a mixture: a transaction keeps its snapshot, the next one has the new state."""
-    monkeypatch.setattr("django_raftsqlite.sqlite.replay.replacing.BYTES_AT_ONCE", 20 * 4096)
+    monkeypatch.setattr("django_raftsqlite.core.sqlite.replay.replacing.BYTES_AT_ONCE", 20 * 4096)
     a, b = nodes
     b.write("CREATE TABLE t(id INTEGER PRIMARY KEY, a)")
     b.write("INSERT INTO t(a) VALUES (5)")
@@ -200,7 +200,7 @@ def test_a_take_over_that_is_ended_leaves_the_old_state(
     nodes: list[Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The write lock is free again, and the node goes on."""
-    monkeypatch.setattr("django_raftsqlite.sqlite.replay.replacing.BYTES_AT_ONCE", 20 * 4096)
+    monkeypatch.setattr("django_raftsqlite.core.sqlite.replay.replacing.BYTES_AT_ONCE", 20 * 4096)
     a, b = nodes
     b.write("CREATE TABLE mine(x)")
     index = b.machine.applied_index
@@ -288,7 +288,7 @@ def test_a_disk_that_does_not_take_the_copy_is_told(
     def fail(_path: Path) -> None:
         raise OSError(5, "Input/output error")
 
-    monkeypatch.setattr("django_raftsqlite.sqlite.file.wal.sync", fail)
+    monkeypatch.setattr("django_raftsqlite.core.sqlite.file.wal.sync", fail)
     with pytest.raises(OSError, match="Input/output"):
         b.machine.replacer.install(tmp_path / "copy", nothing)
 

@@ -10,9 +10,9 @@ from pathlib import Path
 import apsw
 import pytest
 
-from django_raftsqlite.sqlite.determinism.connections import SQLiteConnection, open_writer
-from django_raftsqlite.sqlite.replay.digest import Recorder, by_key
-from django_raftsqlite.sqlite.tables import create
+from django_raftsqlite.core.sqlite.determinism.connections import SQLiteConnection, open_writer
+from django_raftsqlite.core.sqlite.replay.digest import Recorder, by_key
+from django_raftsqlite.core.sqlite.tables import create
 
 MANY = (
     "INSERT INTO t(x) WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c WHERE n < {0})"
@@ -40,7 +40,7 @@ def test_changes_are_hashed_alike_at_once_and_piece_by_piece(connection: SQLiteC
     recorder = recorded(connection, MANY.format(500))
     small, large = hashlib.blake2b(), hashlib.blake2b()
     assert not recorder.feed(small)
-    monkeypatch.setattr("django_raftsqlite.sqlite.replay.digest._STREAM_ABOVE", 10)
+    monkeypatch.setattr("django_raftsqlite.core.sqlite.replay.digest._STREAM_ABOVE", 10)
     assert recorder.feed(large), "not looked at, so the largest rowid may be among them"
     assert small.digest() == large.digest()
     recorder.stop()

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 from django.db.backends.sqlite3._functions import register as django_functions
 
-from django_raftsqlite.sqlite.determinism.connections import open_reader
-from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
-from django_raftsqlite.sqlite.sql.classify import classify
-from django_raftsqlite.sqlite.sql.direct_writes import KnownSchema
+from django_raftsqlite.core.sqlite.determinism.connections import open_reader
+from django_raftsqlite.core.sqlite.determinism.functions import FunctionRegistry
+from django_raftsqlite.core.sqlite.sql.classify import classify
+from django_raftsqlite.core.sqlite.sql.direct_writes import KnownSchema
 
 from .replay import Replica, is_plain, use_protocol
 

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
-from django_raftsqlite.sqlite.entry import Outcome, Result, Statement, result_digest
-from django_raftsqlite.sqlite.errors import StatementError
+from django_raftsqlite.core.sqlite.dry_run.speculative import SpeculativeConnection
+from django_raftsqlite.core.sqlite.entry import Outcome, Result, Statement, result_digest
+from django_raftsqlite.core.sqlite.errors import StatementError
 
 from .replay import CLOCK, REGISTRARS, Replica, open_origin, statement, use_protocol
 

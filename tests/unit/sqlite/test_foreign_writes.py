@@ -8,9 +8,9 @@ from contextlib import closing
 import apsw
 import pytest
 
-from django_raftsqlite.sqlite.determinism.connections import open_writer
-from django_raftsqlite.sqlite.errors import ForeignWrite
-from django_raftsqlite.sqlite.file import checksums
+from django_raftsqlite.core.sqlite.determinism.connections import open_writer
+from django_raftsqlite.core.sqlite.errors import ForeignWrite
+from django_raftsqlite.core.sqlite.file import checksums
 from tests.support.seeds import choose_seed
 
 from .replay import REGISTRARS

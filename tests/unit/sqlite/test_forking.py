@@ -18,10 +18,10 @@ import apsw
 import pytest
 from django.utils import timezone
 
-from django_raftsqlite.common.properties import cached_property
-from django_raftsqlite.exceptions import OperationalError
-from django_raftsqlite.sqlite import forking
-from django_raftsqlite.sqlite.determinism.connections import open_reader, open_writer
+from django_raftsqlite.core.common.properties import cached_property
+from django_raftsqlite.core.exceptions import OperationalError
+from django_raftsqlite.core.sqlite import forking
+from django_raftsqlite.core.sqlite.determinism.connections import open_reader, open_writer
 from tests.support.forks import Child, in_child
 from tests.support.seeds import choose_seed
 
@@ -129,7 +129,7 @@ def test_a_child_can_write_where_its_parent_was_writing_when_it_died(tmp_path: P
     code = f"""
 import os, signal, time
 from pathlib import Path
-from django_raftsqlite.sqlite.determinism.connections import open_writer
+from django_raftsqlite.core.sqlite.determinism.connections import open_writer
 signal.alarm(30)
 path = Path({str(path)!r})
 writer = open_writer(path, (), applies=True)
@@ -239,7 +239,7 @@ def test_a_child_sets_the_time_zone_although_a_thread_of_its_parent_was_asking()
 def test_a_signal_during_a_fork_keeps_no_thread_of_the_parent_from_opening() -> None:
     code = """
 import os, signal, sys, threading
-from django_raftsqlite.sqlite import forking
+from django_raftsqlite.core.sqlite import forking
 def interrupt(frame, event, _):
     if event == "call" and frame.f_code is forking._after_in_parent.__code__:
         signal.raise_signal(signal.SIGINT)
@@ -289,7 +289,7 @@ def test_a_child_in_which_sqlite_cannot_be_put_right_opens_nothing(
 
 def test_what_is_kept_for_ever_is_not_collected_at_the_end_of_the_interpreter() -> None:
     code = """
-from django_raftsqlite.sqlite.forking import keep_for_ever
+from django_raftsqlite.core.sqlite.forking import keep_for_ever
 class Thing:
     def __del__(self): print("collected")
 keep_for_ever([Thing()])
@@ -303,9 +303,9 @@ def test_a_fork_that_python_was_not_told_of_is_refused_if_the_parent_used_a_data
     """As uWSGI forks. In a process of its own, since such a child waits for threads that it does not have."""
     code = f"""
 import ctypes, os, pathlib
-from django_raftsqlite.exceptions import OperationalError
-from django_raftsqlite.sqlite import forking
-from django_raftsqlite.sqlite.determinism.connections import open_reader
+from django_raftsqlite.core.exceptions import OperationalError
+from django_raftsqlite.core.sqlite import forking
+from django_raftsqlite.core.sqlite.determinism.connections import open_reader
 if {used}:
     open_reader(pathlib.Path({str(path)!r}), ())
 child = ctypes.PyDLL(None).fork()

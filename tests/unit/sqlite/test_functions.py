@@ -21,11 +21,11 @@ from django.db.backends.sqlite3._functions import register as django_functions
 from hypothesis import given
 from hypothesis import strategies as st
 
-from django_raftsqlite.sqlite.determinism import clock, vfs
-from django_raftsqlite.sqlite.determinism.connections import SQLiteConnection, open_writer
-from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry, register
-from django_raftsqlite.sqlite.errors import convert_error
-from django_raftsqlite.sqlite.tables import create
+from django_raftsqlite.core.sqlite.determinism import clock, vfs
+from django_raftsqlite.core.sqlite.determinism.connections import SQLiteConnection, open_writer
+from django_raftsqlite.core.sqlite.determinism.functions import FunctionRegistry, register
+from django_raftsqlite.core.sqlite.errors import convert_error
+from django_raftsqlite.core.sqlite.tables import create
 
 from .replay import CLOCK
 
@@ -128,7 +128,7 @@ class TestClock:
         """As at the end of the interpreter; to close the last connection deletes the -wal, through the VFS."""
         script = """if True:
             import sys, apsw
-            from django_raftsqlite.sqlite.determinism import vfs
+            from django_raftsqlite.core.sqlite.determinism import vfs
             connection = apsw.Connection(sys.argv[1], vfs=vfs.NAME)
             connection.pragma("journal_mode", "wal")
             connection.execute("CREATE TABLE t(a DEFAULT CURRENT_TIMESTAMP)")
@@ -155,7 +155,7 @@ class TestClock:
         script = """if True:
             import sys, apsw
             apsw.vfs_details = lambda: []
-            from django_raftsqlite.sqlite.determinism import clock, vfs
+            from django_raftsqlite.core.sqlite.determinism import clock, vfs
             connection = apsw.Connection(sys.argv[1], vfs=vfs.NAME)
             clock.enter(int(sys.argv[2]), 1)
             print(connection.execute("SELECT datetime('now')").fetchall()[0][0])

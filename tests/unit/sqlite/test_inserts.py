@@ -7,7 +7,7 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.common.protocols import NEWEST
+from django_raftsqlite.core.common.protocols import NEWEST
 
 from .replay import Replica, use_protocol
 

@@ -4,10 +4,18 @@ from __future__ import annotations
 
 import pytest
 
-from django_raftsqlite.sqlite.entry import Base, Entry, Item, ItemKind, RequestId, decode_transaction, encode_entry
-from django_raftsqlite.sqlite.later_writes import LaterWrites
-from django_raftsqlite.sqlite.replay.parts import Part, encode_part, encode_pieces
-from django_raftsqlite.sqlite.tables import State
+from django_raftsqlite.core.sqlite.entry import (
+    Base,
+    Entry,
+    Item,
+    ItemKind,
+    RequestId,
+    decode_transaction,
+    encode_entry,
+)
+from django_raftsqlite.core.sqlite.later_writes import LaterWrites
+from django_raftsqlite.core.sqlite.replay.parts import Part, encode_part, encode_pieces
+from django_raftsqlite.core.sqlite.tables import State
 
 from .replay import CLOCK, ORIGIN, open_origin, transaction
 

@@ -6,9 +6,16 @@ from random import Random
 import apsw
 import pytest
 
-from django_raftsqlite.sqlite.entry import pack
-from django_raftsqlite.sqlite.replay import locks, row_locks
-from django_raftsqlite.sqlite.replay.locks import INTERNAL, LockAction, LockRequest, Locks, load_known, read_claims
+from django_raftsqlite.core.sqlite.entry import pack
+from django_raftsqlite.core.sqlite.replay import locks, row_locks
+from django_raftsqlite.core.sqlite.replay.locks import (
+    INTERNAL,
+    LockAction,
+    LockRequest,
+    Locks,
+    load_known,
+    read_claims,
+)
 
 pytestmark = pytest.mark.slow
 

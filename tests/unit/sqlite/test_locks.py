@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.sqlite.entry import (
+from django_raftsqlite.core.sqlite.entry import (
     Entry,
     Fence,
     Item,
@@ -20,12 +20,18 @@ from django_raftsqlite.sqlite.entry import (
     Status,
     encode_entry,
 )
-from django_raftsqlite.sqlite.file.copying import Layout
-from django_raftsqlite.sqlite.replay import locks
-from django_raftsqlite.sqlite.replay.locks import MAX_STEP_MS, NEW_LINEAGE, LockAction, LockRequest, SentLockRequest
-from django_raftsqlite.sqlite.replay.parts import Part, encode_part, encode_pieces
-from django_raftsqlite.sqlite.replay.restoring import prepare, send_file
-from django_raftsqlite.sqlite.replay.wellformed import check_item
+from django_raftsqlite.core.sqlite.file.copying import Layout
+from django_raftsqlite.core.sqlite.replay import locks
+from django_raftsqlite.core.sqlite.replay.locks import (
+    MAX_STEP_MS,
+    NEW_LINEAGE,
+    LockAction,
+    LockRequest,
+    SentLockRequest,
+)
+from django_raftsqlite.core.sqlite.replay.parts import Part, encode_part, encode_pieces
+from django_raftsqlite.core.sqlite.replay.restoring import prepare, send_file
+from django_raftsqlite.core.sqlite.replay.wellformed import check_item
 from tests.support.entries import encode_transaction
 from tests.support.seeds import choose_seed
 

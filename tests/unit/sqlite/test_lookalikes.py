@@ -7,18 +7,18 @@ from contextlib import closing
 
 import pytest
 
-from django_raftsqlite.dbapi.literals import MAX_PARAMETERS, with_literals
-from django_raftsqlite.dbapi.pinning import NewRows, pin
-from django_raftsqlite.dbapi.script import Step
-from django_raftsqlite.exceptions import NotSupportedError
-from django_raftsqlite.node.api import LockTimeouts
-from django_raftsqlite.node.apply.overtime import Running
-from django_raftsqlite.node.cluster.lease import WriteLockRequest
-from django_raftsqlite.sqlite.determinism.connections import open_reader
-from django_raftsqlite.sqlite.determinism.names import has_action
-from django_raftsqlite.sqlite.entry import NewIds, Result, Statement
-from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, classify
-from django_raftsqlite.sqlite.text import has_keyword
+from django_raftsqlite.core.driver.literals import MAX_PARAMETERS, with_literals
+from django_raftsqlite.core.driver.pinning import NewRows, pin
+from django_raftsqlite.core.driver.script import Step
+from django_raftsqlite.core.exceptions import NotSupportedError
+from django_raftsqlite.core.node.api import LockTimeouts
+from django_raftsqlite.core.node.apply.overtime import Running
+from django_raftsqlite.core.node.cluster.lease import WriteLockRequest
+from django_raftsqlite.core.sqlite.determinism.connections import open_reader
+from django_raftsqlite.core.sqlite.determinism.names import has_action
+from django_raftsqlite.core.sqlite.entry import NewIds, Result, Statement
+from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE, classify
+from django_raftsqlite.core.sqlite.text import has_keyword
 
 from .replay import REGISTRARS, Replica, is_plain
 

@@ -13,10 +13,10 @@ from pathlib import Path
 import apsw
 import pytest
 
-from django_raftsqlite.common.protocols import TRIED_SINCE
-from django_raftsqlite.sqlite.determinism.connections import open_writer
-from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
-from django_raftsqlite.sqlite.entry import (
+from django_raftsqlite.core.common.protocols import TRIED_SINCE
+from django_raftsqlite.core.sqlite.determinism.connections import open_writer
+from django_raftsqlite.core.sqlite.dry_run.speculative import SpeculativeConnection
+from django_raftsqlite.core.sqlite.entry import (
     Base,
     Entry,
     Item,
@@ -27,9 +27,9 @@ from django_raftsqlite.sqlite.entry import (
     encode_entry,
     result_digest,
 )
-from django_raftsqlite.sqlite.errors import ForeignWrite, MalformedEntry, NodeFault
-from django_raftsqlite.sqlite.replay.machine import StateMachine
-from django_raftsqlite.sqlite.tables import DEFINITIONS, load_number
+from django_raftsqlite.core.sqlite.errors import ForeignWrite, MalformedEntry, NodeFault
+from django_raftsqlite.core.sqlite.replay.machine import StateMachine
+from django_raftsqlite.core.sqlite.tables import DEFINITIONS, load_number
 from tests.support.dumps import dump
 
 from .replay import (

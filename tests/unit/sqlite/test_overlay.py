@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.sqlite.file.overlay import open_overlay
+from django_raftsqlite.core.sqlite.file.overlay import open_overlay
 from tests.support.seeds import choose_seed
 
 # The writer is another process, since an overlay's process must have no other connection to the file.

@@ -10,7 +10,7 @@ from pathlib import Path
 import apsw
 import pytest
 
-from django_raftsqlite.sqlite.entry import (
+from django_raftsqlite.core.sqlite.entry import (
     Item,
     ItemKind,
     LoggedTransaction,
@@ -19,10 +19,10 @@ from django_raftsqlite.sqlite.entry import (
     Status,
     decode_transaction,
 )
-from django_raftsqlite.sqlite.errors import MalformedEntry, NodeFault
-from django_raftsqlite.sqlite.file.copying import copy_database
-from django_raftsqlite.sqlite.replay.aborts import Abort, Cause
-from django_raftsqlite.sqlite.replay.parts import (
+from django_raftsqlite.core.sqlite.errors import MalformedEntry, NodeFault
+from django_raftsqlite.core.sqlite.file.copying import copy_database
+from django_raftsqlite.core.sqlite.replay.aborts import Abort, Cause
+from django_raftsqlite.core.sqlite.replay.parts import (
     Encoded,
     Part,
     Parted,

@@ -13,9 +13,9 @@ from django.db.backends.sqlite3._functions import _sqlite_regexp, register
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from django_raftsqlite.sqlite.determinism import functions, patterns
-from django_raftsqlite.sqlite.entry import Status
-from django_raftsqlite.sqlite.errors import NodeFault
+from django_raftsqlite.core.sqlite.determinism import functions, patterns
+from django_raftsqlite.core.sqlite.entry import Status
+from django_raftsqlite.core.sqlite.errors import NodeFault
 from tests.support.forks import in_child
 
 from .replay import Replica

@@ -9,8 +9,8 @@ from random import Random
 import apsw
 import pytest
 
-from django_raftsqlite.sqlite.file import private_connection
-from django_raftsqlite.sqlite.file.private_connection import PrivateConnection
+from django_raftsqlite.core.sqlite.file import private_connection
+from django_raftsqlite.core.sqlite.file.private_connection import PrivateConnection
 from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
 from tests.support.seeds import choose_seed

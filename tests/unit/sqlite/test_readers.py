@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterator
 import apsw
 import pytest
 
-from django_raftsqlite.sqlite.determinism.connections import open_reader
-from django_raftsqlite.sqlite.file.readers import ReaderPool
-from django_raftsqlite.sqlite.sql.classify import classify
-from django_raftsqlite.sqlite.tables import read_base
+from django_raftsqlite.core.sqlite.determinism.connections import open_reader
+from django_raftsqlite.core.sqlite.file.readers import ReaderPool
+from django_raftsqlite.core.sqlite.sql.classify import classify
+from django_raftsqlite.core.sqlite.tables import read_base
 
 from .replay import REGISTRARS, Replica
 

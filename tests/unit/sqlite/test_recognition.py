@@ -16,9 +16,9 @@ from pathlib import Path
 import apsw
 import pytest
 
-from django_raftsqlite.sqlite.file.copying import Layout
-from django_raftsqlite.sqlite.file.recognition import explain_non_database
-from django_raftsqlite.sqlite.replay.restoring import UnfitFile, prepare
+from django_raftsqlite.core.sqlite.file.copying import Layout
+from django_raftsqlite.core.sqlite.file.recognition import explain_non_database
+from django_raftsqlite.core.sqlite.replay.restoring import UnfitFile, prepare
 from tests.support.forks import in_child
 
 LAYOUT = Layout(4096, "UTF-8")

@@ -5,15 +5,15 @@ from __future__ import annotations
 import apsw
 import pytest
 
-from django_raftsqlite.common.protocols import NEWEST
-from django_raftsqlite.exceptions import OperationalError
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.apply.confirmation import Confirmation, OtherResult, Unconfirmed
-from django_raftsqlite.node.integrity.note import FileNote
-from django_raftsqlite.node.start.startup import open_machine
-from django_raftsqlite.sqlite.entry import Item, ItemKind, pack
-from django_raftsqlite.sqlite.replay import transactions
-from django_raftsqlite.sqlite.tables import Reference
+from django_raftsqlite.core.common.protocols import NEWEST
+from django_raftsqlite.core.exceptions import OperationalError
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.apply.confirmation import Confirmation, OtherResult, Unconfirmed
+from django_raftsqlite.core.node.integrity.note import FileNote
+from django_raftsqlite.core.node.start.startup import open_machine
+from django_raftsqlite.core.sqlite.entry import Item, ItemKind, pack
+from django_raftsqlite.core.sqlite.replay import transactions
+from django_raftsqlite.core.sqlite.tables import Reference
 
 from .replay import use_protocol
 

@@ -16,11 +16,11 @@ import pytest
 from hypothesis import HealthCheck, Phase, event, given, note, seed, settings
 from hypothesis import strategies as st
 
-from django_raftsqlite.common.protocols import NEWEST
-from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
-from django_raftsqlite.sqlite.entry import Item, Outcome, Statement, Status, result_digest, with_seen
-from django_raftsqlite.sqlite.errors import StatementError
-from django_raftsqlite.sqlite.text import traits
+from django_raftsqlite.core.common.protocols import NEWEST
+from django_raftsqlite.core.sqlite.dry_run.speculative import SpeculativeConnection
+from django_raftsqlite.core.sqlite.entry import Item, Outcome, Statement, Status, result_digest, with_seen
+from django_raftsqlite.core.sqlite.errors import StatementError
+from django_raftsqlite.core.sqlite.text import traits
 from tests.support.dumps import dump
 
 from .replay import CLOCK, REGISTRARS, Replica, open_origin, use_protocol

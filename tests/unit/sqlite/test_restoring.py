@@ -14,12 +14,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from django_raftsqlite.sqlite.entry import Base, Item, ItemKind, Outcome, Status
-from django_raftsqlite.sqlite.errors import MalformedEntry, NodeFault
-from django_raftsqlite.sqlite.file.copying import Layout
-from django_raftsqlite.sqlite.replay.parts import PART_BYTES
-from django_raftsqlite.sqlite.replay.restoring import UnfitFile, decode_restore, prepare, send_file
-from django_raftsqlite.sqlite.tables import Archive, load_left
+from django_raftsqlite.core.sqlite.entry import Base, Item, ItemKind, Outcome, Status
+from django_raftsqlite.core.sqlite.errors import MalformedEntry, NodeFault
+from django_raftsqlite.core.sqlite.file.copying import Layout
+from django_raftsqlite.core.sqlite.replay.parts import PART_BYTES
+from django_raftsqlite.core.sqlite.replay.restoring import UnfitFile, decode_restore, prepare, send_file
+from django_raftsqlite.core.sqlite.tables import Archive, load_left
 
 from .replay import REGISTRARS, Replica, item, parts
 
@@ -240,7 +240,7 @@ def test_a_database_knows_its_backups_after_a_restore_too(make_replica: Make, pr
 
 def test_a_database_forgets_its_oldest_backups(make_replica: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     """Not the one that names it."""
-    monkeypatch.setattr("django_raftsqlite.sqlite.tables.BACKUPS_KNOWN", 2)
+    monkeypatch.setattr("django_raftsqlite.core.sqlite.tables.BACKUPS_KNOWN", 2)
     replica = make_replica()
     for number in range(4):
         replica.apply(Item(ItemKind.CLAIM_BACKUP, bytes([9 - number]) * 16))
@@ -261,7 +261,7 @@ def test_a_restore_that_a_fault_interrupts_is_applied_when_it_is_gone(
         raise OSError(28, "No space left on device")
 
     with monkeypatch.context() as patch:
-        patch.setattr("django_raftsqlite.sqlite.replay.replacing.need_space", full)
+        patch.setattr("django_raftsqlite.core.sqlite.replay.replacing.need_space", full)
         with pytest.raises(NodeFault, match="No space"):
             replica.apply(item(sent, sequence), solo=True)
     assert replica.machine.applied_index == index
@@ -284,9 +284,9 @@ def test_a_fault_in_the_midst_of_taking_it_over_leaves_the_former_content(
         raise OSError(5, "Input/output error")
 
     with monkeypatch.context() as patch:
-        patch.setattr("django_raftsqlite.sqlite.replay.replacing.SYNC_BYTES", 1)
-        patch.setattr("django_raftsqlite.sqlite.replay.replacing.BYTES_AT_ONCE", 4 * 4096)
-        patch.setattr("django_raftsqlite.sqlite.replay.replacing.pace", breaks)
+        patch.setattr("django_raftsqlite.core.sqlite.replay.replacing.SYNC_BYTES", 1)
+        patch.setattr("django_raftsqlite.core.sqlite.replay.replacing.BYTES_AT_ONCE", 4 * 4096)
+        patch.setattr("django_raftsqlite.core.sqlite.replay.replacing.pace", breaks)
         with pytest.raises(NodeFault, match="Input/output"):
             replica.apply(item(sent, sequence), solo=True)
     assert calls
@@ -317,9 +317,9 @@ def test_a_crash_in_the_midst_of_taking_it_over_leaves_what_can_be_applied_again
         crashed.append(folder / "db")
 
     with monkeypatch.context() as patch:
-        patch.setattr("django_raftsqlite.sqlite.replay.replacing.SYNC_BYTES", 1)
-        patch.setattr("django_raftsqlite.sqlite.replay.replacing.BYTES_AT_ONCE", 40 * 4096)
-        patch.setattr("django_raftsqlite.sqlite.replay.replacing.pace", crash)
+        patch.setattr("django_raftsqlite.core.sqlite.replay.replacing.SYNC_BYTES", 1)
+        patch.setattr("django_raftsqlite.core.sqlite.replay.replacing.BYTES_AT_ONCE", 40 * 4096)
+        patch.setattr("django_raftsqlite.core.sqlite.replay.replacing.pace", crash)
         assert replica.apply(item(sent, sequence), solo=True)[0].status is Status.DONE
     assert len(crashed) > 3
     for path in crashed:

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator
 import apsw
 import pytest
 
-from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
-from django_raftsqlite.sqlite.errors import NodeFault, StatementError
+from django_raftsqlite.core.sqlite.dry_run.speculative import SpeculativeConnection
+from django_raftsqlite.core.sqlite.errors import NodeFault, StatementError
 from tests.support.deadlines import scaled
 
 from .replay import REGISTRARS, Replica, statement

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.sqlite.determinism.connections import open_reader, open_writer
-from django_raftsqlite.sqlite.sql.classify import Kind, classify
+from django_raftsqlite.core.sqlite.determinism.connections import open_reader, open_writer
+from django_raftsqlite.core.sqlite.sql.classify import Kind, classify
 
 
 @pytest.mark.parametrize(

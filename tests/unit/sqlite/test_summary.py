@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from django_raftsqlite.sqlite.entry import (
+from django_raftsqlite.core.sqlite.entry import (
     ChangeFormat,
     Entry,
     Item,
@@ -12,9 +12,9 @@ from django_raftsqlite.sqlite.entry import (
     encode_entry,
     with_seen,
 )
-from django_raftsqlite.sqlite.replay.aborts import RequestSummary, requests_in
-from django_raftsqlite.sqlite.replay.parts import Parted, encode_part
-from django_raftsqlite.sqlite.replay.restoring import Restore, encode_restore
+from django_raftsqlite.core.sqlite.replay.aborts import RequestSummary, requests_in
+from django_raftsqlite.core.sqlite.replay.parts import Parted, encode_part
+from django_raftsqlite.core.sqlite.replay.restoring import Restore, encode_restore
 
 from .replay import ORIGIN, open_origin, transaction
 

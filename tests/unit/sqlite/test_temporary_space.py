@@ -11,9 +11,9 @@ from pathlib import Path
 import apsw
 import pytest
 
-from django_raftsqlite.sqlite import free_space
-from django_raftsqlite.sqlite.errors import NodeFault, convert_error
-from django_raftsqlite.sqlite.file.readers import ReaderPool
+from django_raftsqlite.core.sqlite import free_space
+from django_raftsqlite.core.sqlite.errors import NodeFault, convert_error
+from django_raftsqlite.core.sqlite.file.readers import ReaderPool
 
 from .replay import Replica
 

@@ -7,10 +7,10 @@ from collections.abc import Callable
 import apsw
 import pytest
 
-from django_raftsqlite.common.protocols import NEWEST
-from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
-from django_raftsqlite.sqlite.entry import Status
-from django_raftsqlite.sqlite.replay.digest import MAX_MEMORY_BYTES, Recorder
+from django_raftsqlite.core.common.protocols import NEWEST
+from django_raftsqlite.core.sqlite.dry_run.speculative import SpeculativeConnection
+from django_raftsqlite.core.sqlite.entry import Status
+from django_raftsqlite.core.sqlite.replay.digest import MAX_MEMORY_BYTES, Recorder
 
 from .replay import Replica, encoded, statement, use_protocol
 

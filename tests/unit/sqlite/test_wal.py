@@ -12,11 +12,11 @@ from pathlib import Path
 import apsw
 import pytest
 
-from django_raftsqlite.sqlite.determinism.connections import open_reader
-from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
-from django_raftsqlite.sqlite.entry import Statement
-from django_raftsqlite.sqlite.errors import Damaged, ForeignWrite, LostWrite
-from django_raftsqlite.sqlite.file.wal import CHECKPOINT_PAGES, intact
+from django_raftsqlite.core.sqlite.determinism.connections import open_reader
+from django_raftsqlite.core.sqlite.dry_run.speculative import SpeculativeConnection
+from django_raftsqlite.core.sqlite.entry import Statement
+from django_raftsqlite.core.sqlite.errors import Damaged, ForeignWrite, LostWrite
+from django_raftsqlite.core.sqlite.file.wal import CHECKPOINT_PAGES, intact
 from tests.support.dumps import dump
 from tests.support.seeds import choose_seed
 from tests.support.syncing import failing_sync

@@ -9,7 +9,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from django_raftsqlite.sqlite.entry import (
+from django_raftsqlite.core.sqlite.entry import (
     Base,
     ChangeFormat,
     Counts,
@@ -23,9 +23,9 @@ from django_raftsqlite.sqlite.entry import (
     Statement,
     with_seen,
 )
-from django_raftsqlite.sqlite.replay.parts import Part, Parted, encode_part
-from django_raftsqlite.sqlite.replay.restoring import Restore, encode_restore
-from django_raftsqlite.sqlite.replay.wellformed import check_item
+from django_raftsqlite.core.sqlite.replay.parts import Part, Parted, encode_part
+from django_raftsqlite.core.sqlite.replay.restoring import Restore, encode_restore
+from django_raftsqlite.core.sqlite.replay.wellformed import check_item
 from tests.fuzz.fuzzing import damaged
 from tests.support.entries import encode_transaction
 from tests.support.seeds import choose_seed

@@ -7,8 +7,8 @@ from importlib import import_module
 from itertools import chain
 from typing import Any, Final
 
-from ....exceptions import ProgrammingError
-from ....sqlite.determinism.stemmer import require_stemmer
+from ....core.exceptions import ProgrammingError
+from ....core.sqlite.determinism.stemmer import require_stemmer
 from ..unicode import lower, read_data
 from ..words import WordCache
 from .parser import Kind, tokens

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from itertools import accumulate
 from typing import Any, Final, NamedTuple
 
-from ....exceptions import DataError
+from ....core.exceptions import DataError
 from . import queries
 from .configurations import configuration, is_too_long
 from .matching import CoverFinder, too_many_matches

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import Final, NamedTuple, TypeAlias
 
-from ....exceptions import OperationalError
+from ....core.exceptions import OperationalError
 from . import queries, vectors
 from .queries import AND, OR, PHRASE, Not, Query, Term
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Final, NoReturn, TypeAlias
 
-from ....exceptions import DataError, OperationalError, ProgrammingError
+from ....core.exceptions import DataError, OperationalError, ProgrammingError
 from ..words import LETTER, classes
 from .configurations import Configuration, configuration
 from .parser import WHITE

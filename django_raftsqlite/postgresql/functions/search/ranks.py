@@ -28,7 +28,7 @@ from functools import lru_cache, reduce
 from itertools import pairwise, product
 from typing import Final, NamedTuple
 
-from ....exceptions import DataError
+from ....core.exceptions import DataError
 from ..words import real
 from . import queries, vectors
 from .matching import CoverFinder

@@ -6,7 +6,7 @@ import re
 from functools import lru_cache
 from typing import Final
 
-from ....exceptions import DataError, OperationalError, ProgrammingError
+from ....core.exceptions import DataError, OperationalError, ProgrammingError
 from ..words import WordCache
 from .configurations import MAX_LEXEME_BYTES, configuration, is_too_long
 

@@ -15,8 +15,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.registry import attach_node, open_node
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.registry import attach_node, open_node
 
 DEADLINE = 60.0
 SECRET = "raftsuite's secret"

@@ -7,8 +7,8 @@ import sys
 from pathlib import Path
 
 from django_raftsqlite.configuration.sql import register_django_functions
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.process import ProcessNode
 from raftsuite.groups import SECRET
 
 

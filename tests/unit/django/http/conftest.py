@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from django.db.backends.sqlite3._functions import register
 
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.registry import close_node, open_node
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.registry import close_node, open_node
 from tests.support.http_client import Client, open_api
 
 

@@ -12,11 +12,11 @@ import pytest
 from django.db import connections
 
 from django_raftsqlite.configuration import configure
-from django_raftsqlite.exceptions import CommitOutcomeUnknown, Unavailable
+from django_raftsqlite.core.exceptions import CommitOutcomeUnknown, Unavailable
+from django_raftsqlite.core.node.process import ProcessNode
 from django_raftsqlite.http.api import Api
 from django_raftsqlite.http.users import Users
 from django_raftsqlite.keys import Namespace
-from django_raftsqlite.node.process import ProcessNode
 from tests.support.http_client import Client, open_api, users_file
 
 

@@ -15,8 +15,8 @@ from typing import Any
 import apsw
 import pytest
 
+from django_raftsqlite.core.sqlite.text import statements
 from django_raftsqlite.http import bodies
-from django_raftsqlite.sqlite.text import statements
 from tests.support.http_client import Client
 
 WRITER = "CREATE TABLE writer(id INTEGER PRIMARY KEY, name TEXT);\nINSERT INTO writer VALUES(1, 'Zoë'), (2, 'Ada');\n"

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from django_raftsqlite.core.node.api import NodeConfig
 from django_raftsqlite.http import wsgi
-from django_raftsqlite.node.api import NodeConfig
 from tests.support.http_client import open_api
 
 pytest.importorskip("waitress", reason="the extra http is not installed")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.node.registry import close_node
+from django_raftsqlite.core.node.registry import close_node
 from tests.support.http_client import Client, open_api
 from tests.support.nodes import InProcessNodes, cluster
 

@@ -26,7 +26,7 @@ _ENDS = {Status.DONE: COMMITTED, Status.REFUSED: UNKNOWN}
 
 
 class LocalSession:
-    """An implementation of :class:`~django_raftsqlite.node.api.BackendSession` in the hosting process.
+    """An implementation of :class:`~django_raftsqlite.core.node.api.BackendSession` in the hosting process.
 
     The session runs in the caller's thread, and the WriterArbiter keeps the session and the applier from writing at
     once. The session holds the write lock from the beginning until COMMIT is sent or the transaction is rolled back.

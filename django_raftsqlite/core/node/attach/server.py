@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from ... import __version__
+from .... import __version__
 from ...common.clock import monotonic
 from ...common.interruptions import InternalTimeoutError
 from ...common.shortages import is_reserved, log_shortage, outlives_shortages, start_thread

@@ -14,7 +14,7 @@ from typing import Any
 
 import apsw
 
-from ... import __version__
+from .... import __version__
 from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.members import Members, Role

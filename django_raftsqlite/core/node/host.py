@@ -120,10 +120,10 @@ class _Periodic(NodePart):
 
 
 class HostedNode(Calls):
-    """A node that runs in this process. Implements :class:`~django_raftsqlite.node.api.Backend`.
+    """A node that runs in this process. Implements :class:`~django_raftsqlite.core.node.api.Backend`.
 
     The object creates the node's parts, and serves as their :class:`~.interfaces.Host` and as the driver's
-    :class:`~django_raftsqlite.raft.delivery.Listener`. Those two protocols document the callbacks.
+    :class:`~django_raftsqlite.core.raft.delivery.Listener`. Those two protocols document the callbacks.
 
     Threads: the *loop* thread (the driver's) runs consensus and :class:`LeaderClient`. The *apply* thread is the only
     one that changes the database, and settles the requests of this process and of attached ones. Callers' threads run

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
-from ... import __version__
+from .... import __version__
 from ...common.clock import monotonic
 from ...common.interruptions import InternalTimeoutError, is_interruption, on_interruption, raise_if_interruption
 from ...common.processes import describe_silence
@@ -296,7 +296,7 @@ class AttachedNode:
 class AttachedSession:
     """A write transaction whose statements run in the host process, on the host's speculative connection.
 
-    The class implements :class:`~django_raftsqlite.node.api.BackendSession`. Each instance has its own socket.
+    The class implements :class:`~django_raftsqlite.core.node.api.BackendSession`. Each instance has its own socket.
     """
 
     def __init__(self, node: AttachedNode, sock: socket.socket, base: Base, claim: bytes, meets_locks: bool) -> None:

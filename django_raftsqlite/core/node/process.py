@@ -349,7 +349,7 @@ class ProcessNode:
 
 
 class ProcessSession:
-    """A :class:`~django_raftsqlite.node.api.WriteSession` that wraps a backend's session.
+    """A :class:`~django_raftsqlite.core.node.api.WriteSession` that wraps a backend's session.
 
     The COMMIT is resent through the next backend if the host is lost.
     """

@@ -43,7 +43,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from ... import __version__
+from .... import __version__
 from ...common.addresses import split_address
 from ..members import ID_BYTES
 from .frames import MAX_HELLO

@@ -1,26 +1,4 @@
-"""A PEP 249 driver for the replicated database, built on APSW. Django's backend uses it as its ``Database`` module.
-
-- ``connection.py`` and ``cursor.py``: PEP 249's Connection and Cursor.
-- ``executor.py``: routes each statement to a local reader, to the open transaction, or to the node.
-- ``reading.py``: runs reads on this node's file, and streams long results.
-- ``spool.py``: keeps the unread rows of a long SELECT out of memory.
-- ``freshness.py``: the read levels, and the wait that each level requires.
-- ``transaction.py``: what all transactions share. ``activity.py``: a transaction's id, age and work.
-- ``serializable.py``: a serializable transaction, with a drawing of its states.
-- ``script.py``: records a transaction's statements and results, so that the transaction can be revalidated.
-- ``read_committed/``: transactions whose statements each see the newest state.
-- ``locking/``: a transaction's row locks and write set.
-- ``pinning.py``: rewrites an INSERT so that a revalidation returns the same ids.
-- ``functions.py``: tracks the functions, collations and extensions that only some SQLite connections have.
-- ``capabilities.py``: refuses writes that another member would compute differently.
-- ``counting.py``: the counters behind ``last_insert_rowid()``, ``changes()`` and ``total_changes()``.
-- ``types.py``: adapters for parameters, and converters for results.
-- ``literals.py``: inlines parameters when a statement has more than SQLite accepts.
-- ``errors.py``: converts the errors of SQLite and APSW to PEP 249's exceptions.
-- ``waiting/``: each mode's policy, each statement's deadline, and the warning about long waits.
-- ``slow.py``: the log of slow statements.
-- ``dump.py``: the implementation of ``iterdump()`` and ``backup()``.
-"""
+"""The PEP 249 module of the replicated database, which Django's backend uses as its ``Database``."""
 
 from __future__ import annotations
 
@@ -30,28 +8,10 @@ from pathlib import Path
 
 import apsw
 
-from ..exceptions import (
-    CommitOutcomeUnknown,
-    DatabaseError,
-    DataError,
-    Error,
-    HostLost,
-    IntegrityError,
-    InterfaceError,
-    InternalError,
-    LeaseTimeout,
-    NotSupportedError,
-    OperationalError,
-    ProgrammingError,
-    TransactionConflict,
-    Unavailable,
-    Warning,
-)
-from ..node.api import Node, NodeConfig
-from .connection import Connection
-from .cursor import Cursor
-from .freshness import CURRENT, Freshness
-from .types import (
+from .core.driver.connection import Connection
+from .core.driver.cursor import Cursor
+from .core.driver.freshness import CURRENT, Freshness
+from .core.driver.types import (
     BINARY,
     DATETIME,
     NUMBER,
@@ -68,6 +28,24 @@ from .types import (
     register_converter,
     text_converter,
 )
+from .core.exceptions import (
+    CommitOutcomeUnknown,
+    DatabaseError,
+    DataError,
+    Error,
+    HostLost,
+    IntegrityError,
+    InterfaceError,
+    InternalError,
+    LeaseTimeout,
+    NotSupportedError,
+    OperationalError,
+    ProgrammingError,
+    TransactionConflict,
+    Unavailable,
+    Warning,
+)
+from .core.node.api import Node, NodeConfig
 
 apilevel = "2.0"
 threadsafety = 2  # Threads may share the module and connections, but not cursors.
@@ -106,7 +84,7 @@ def connect(
         config = NodeConfig(name=Path(config), address="localhost", peers=("localhost",))
     opened = node
     if opened is None:
-        from ..node.registry import open_node  # noqa: PLC0415 - a caller with its own node needs no consensus
+        from .core.node.registry import open_node  # noqa: PLC0415 - a caller with its own node needs no consensus
 
         opened = open_node(config)
     return Connection(

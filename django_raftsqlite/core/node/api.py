@@ -650,7 +650,7 @@ class BackendSession(_Session, Protocol):
 class Backend(Protocol):
     """A process's access to a node: the hosted node itself, or a connection to the hosting process. Thread-safe.
 
-    Every method raises :class:`~django_raftsqlite.exceptions.HostLost` when the host ends or does not answer.
+    Every method raises :class:`~django_raftsqlite.core.exceptions.HostLost` when the host ends or does not answer.
     ``lost`` is then true, and the caller must open another backend. Methods without a docstring behave like those of
     :class:`Node`.
     """

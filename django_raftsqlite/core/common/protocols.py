@@ -1,7 +1,7 @@
 """The versions of the protocol between members, and what each version brought.
 
 Each ``*_SINCE`` constant is the first version with a feature. No member uses a feature before the cluster uses that
-version, which ``node/protocol.py`` decides.
+version, which ``core/node/protocol.py`` decides.
 
 No release before 0.9.0 can connect, but a constant that decides what a log or a database holds, or how an entry is
 replayed, stays forever. Old logs and archives must give the same rows as before, and every new cluster begins at

@@ -31,7 +31,7 @@ _Method = TypeVar("_Method", bound=Callable[..., Any])
 _T = TypeVar("_T")
 
 _OURS = "django_raftsqlite."
-_CORE = tuple(f"{_OURS}{layer}." for layer in ("dbapi", "node", "raft", "sqlite", "common"))
+_CORE = tuple(f"{_OURS}core.{layer}." for layer in ("driver", "node", "raft", "sqlite", "common"))
 _waiting: set[CodeType] = set()
 _cleanups: dict[int, list[Callable[[], object]]] = {}
 """The cleanups of the running methods, by ``threading.get_ident()``, which under gevent names the greenlet.

@@ -1,4 +1,4 @@
-"""All messages that members send each other, except for Raft's own, which ``raft/engine/filter.py`` lists.
+"""All messages that members send each other, except for Raft's own, which ``core/raft/engine/filter.py`` lists.
 
 Each is a MessagePack map. The names of types and keys are transmitted, and never change.
 """

@@ -24,7 +24,7 @@ class Limits(NamedTuple):
 
     A job would lose too much by a timeout. If it ``outwaits`` the last three, it waits while the cluster is up.
 
-    The host stops the clock of a wait while one long statement is applied (``node/telemetry/clocks.py``).
+    The host stops the clock of a wait while one long statement is applied (``core/node/telemetry/clocks.py``).
     """
 
     cluster: float

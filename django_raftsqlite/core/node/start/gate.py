@@ -40,7 +40,9 @@ def check_before_folder(config: NodeConfig) -> None:
 
 
 class TableGate:
-    """The driver's :class:`~django_raftsqlite.raft.driver.Gate`. The database file has been dealt with by then."""
+    """The driver's :class:`~django_raftsqlite.core.raft.driver.Gate`. The database file has been dealt with by
+    then.
+    """
 
     def __init__(self, config: NodeConfig, note: FileNote) -> None:
         self._config = config

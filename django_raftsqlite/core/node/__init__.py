@@ -1,10 +1,11 @@
 """One node of a cluster. One process of the machine hosts the node, and the other processes attach to that host.
 
-An INSERT in autocommit mode takes this path (``dbapi/``, ``sqlite/`` and ``raft/`` lie beside this folder)::
+An INSERT in autocommit mode takes this path (``core/driver/``, ``core/sqlite/`` and ``core/raft/`` lie beside this
+folder)::
 
     the caller's thread
-        dbapi/executor           classifies the statement (sqlite/sql/classify). A SELECT goes no further:
-                                 dbapi/reading reads this node's own file, and buffers the rows of a half-read SELECT
+        driver/executor          classifies the statement (sqlite/sql/classify). A SELECT goes no further:
+                                 driver/reading reads this node's own file, and buffers the rows of a half-read SELECT
         process, exactly_once    number the statement as a request, encode the request (sqlite/replay/parts), and
                                  resend the request until the outcome is known
         backends                 chooses the node that this process hosts, or attach/client, which calls the host
@@ -25,13 +26,13 @@ An INSERT in autocommit mode takes this path (``dbapi/``, ``sqlite/`` and ``raft
 An ``atomic()`` block at read committed takes this path::
 
     BEGIN and reads
-        dbapi/executor           chooses the mode (dbapi/waiting/modes), and reads this node's file
+        driver/executor          chooses the mode (driver/waiting/modes), and reads this node's file
     each write or locking read
-        dbapi/read_committed     borrows a private view (sqlite/dry_run/views), which has the earlier writes
+        driver/read_committed    borrows a private view (sqlite/dry_run/views), which has the earlier writes
         sqlite/dry_run/locking   runs the statement there, and finds the row locks that it needs
-        dbapi/locking/owner      asks for them through process, calls and rows/lock_client
+        driver/locking/owner     asks for them through process, calls and rows/lock_client
         rows/lock_manager        grants them on the leader, or queues the request
-        dbapi/locking/write_set  keeps the write, as SQL that names its rows and values
+        driver/locking/write_set keeps the write, as SQL that names its rows and values
     COMMIT
         exactly_once             sends the write set as one request, which continues like the INSERT above
         cluster/leader_locks     checks and frees the locks as the request enters the log

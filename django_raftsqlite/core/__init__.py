@@ -1,0 +1,1 @@
+"""The replicated database, which never imports Django."""
