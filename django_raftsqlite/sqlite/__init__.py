@@ -1,0 +1,1 @@
+"""The one path that deploy steps read: see ``entry``."""
