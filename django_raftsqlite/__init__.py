@@ -39,7 +39,9 @@ from .core.common import logs as _logs  # noqa: F401 - before any module has a l
 from .core.common import removed as _removed
 
 if TYPE_CHECKING:
-    from .consistency import reads
+    from .backend.consistency import reads
+    from .backend.retrying import retry
+    from .backend.tokens import session_token
     from .errors import (
         CommitOutcomeUnknown,
         HostLost,
@@ -50,9 +52,7 @@ if TYPE_CHECKING:
         Unavailable,
         WriteAborted,
     )
-    from .retrying import retry
     from .status import node_status
-    from .tokens import session_token
 
 __version__ = "0.11.0"
 
@@ -75,9 +75,9 @@ __all__ = [
 _HOME = {
     **{name: "errors" for name in __all__ if name[0].isupper()},
     "node_status": "status",
-    "reads": "consistency",
-    "retry": "retrying",
-    "session_token": "tokens",
+    "reads": "backend.consistency",
+    "retry": "backend.retrying",
+    "session_token": "backend.tokens",
 }
 
 

@@ -13,10 +13,10 @@ class RaftSQLiteConfig(AppConfig):
     default_auto_field = "django.db.models.AutoField"
 
     def ready(self) -> None:
+        from .backend.web.serving import open_nodes_of_servers  # noqa: PLC0415 - after the settings
+        from .backend.web.shared_folders import guard_storages  # noqa: PLC0415
         from .management.local.second_terminal import use_running_cluster  # noqa: PLC0415
         from .validation import register_checks  # noqa: PLC0415
-        from .web.serving import open_nodes_of_servers  # noqa: PLC0415 - after the settings
-        from .web.shared_folders import guard_storages  # noqa: PLC0415
 
         use_running_cluster()
         register_checks()

@@ -23,29 +23,29 @@ from django.utils.dateparse import parse_date, parse_datetime, parse_time
 from django.utils.functional import cached_property
 
 from . import dbapi
+from .backend.client import DatabaseClient
+from .backend.configuration import Configuration, configure
+from .backend.configuration.following import complete
+from .backend.consistency import AliasUsage
+from .backend.creation import DatabaseCreation
+from .backend.features import DatabaseFeatures
+from .backend.gateway.connections import begun_by_test_case, order_hooks
+from .backend.introspection import DatabaseIntrospection
+from .backend.operations import DatabaseOperations
+from .backend.postgresql.agreement import check_read, check_write
+from .backend.retrying import check_statement
+from .backend.schema import DatabaseSchemaEditor
+from .backend.web.shared_folders import guard_storages
 from .backups.model_caches import watch_model_caches
 from .checks.refusals import refuse_silent_faults
-from .client import DatabaseClient
-from .configuration import Configuration, configure
-from .configuration.following import complete
-from .consistency import AliasUsage
 from .core.common.interruptions import is_interruption
 from .core.driver.types import text_converter
 from .core.node.api import NodeConfig
 from .core.node.registry import open_node
 from .core.sqlite import forking
 from .core.sqlite.text import cached_if_short, statements
-from .creation import DatabaseCreation
 from .errors import ErrorWrapper, HostLost, Unavailable
-from .features import DatabaseFeatures
-from .gateway.connections import begun_by_test_case, order_hooks
-from .introspection import DatabaseIntrospection
-from .operations import DatabaseOperations
-from .postgresql.agreement import check_read, check_write
-from .retrying import check_statement
-from .schema import DatabaseSchemaEditor
 from .validation import DatabaseValidation, register_checks
-from .web.shared_folders import guard_storages
 
 __all__ = ["CursorWrapper", "Database", "DatabaseWrapper", "driver_style"]
 
@@ -115,8 +115,8 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         super().__init__(settings_dict, alias)
 
     def _answer_as_postgresql(self) -> None:
-        from .postgresql import features, operations, schema  # noqa: PLC0415 - only for this alias
-        from .postgresql.expressions import text  # noqa: PLC0415
+        from .backend.postgresql import features, operations, schema  # noqa: PLC0415 - only for this alias
+        from .backend.postgresql.expressions import text  # noqa: PLC0415
 
         self.compatibility = "postgresql"
         self.features_class = features.DatabaseFeatures
@@ -168,7 +168,8 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         usage = AliasUsage(self.alias, configuration.reads, configuration.node)
         committed: Callable[[], None] = usage.committed
         if self.compatibility == "postgresql":
-            from .postgresql.inverted.maintenance import waking  # noqa: PLC0415 - other aliases need none of it
+            # Other aliases need none of it.
+            from .backend.postgresql.inverted.maintenance import waking  # noqa: PLC0415
 
             committed = waking(committed, configuration.node, self.settings_dict)
         connection = dbapi.connect(

@@ -17,16 +17,16 @@ from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.transaction import TransactionManagementError
 from django.utils.asyncio import async_unsafe
 
+from .backend.configuration import configure
+from .backend.consistency import AliasUsage, user_session
+from .backend.gateway import Fence, Gateway, Result, batches, gateway, traits
+from .backend.gateway.batches import OUTAGES, TOLD_EVERY, count_dropped
+from .backend.gateway.connections import has_node, in_own_transaction, runs_first
+from .backend.postgresql.agreement import check_queued, check_write
+from .backend.retrying import check_statement, note_commit
 from .base import driver_style
-from .configuration import configure
-from .consistency import AliasUsage, user_session
 from .core import exceptions as driver
 from .core.common.interruptions import raise_if_interruption
-from .gateway import Fence, Gateway, Result, batches, gateway, traits
-from .gateway.batches import OUTAGES, TOLD_EVERY, count_dropped
-from .gateway.connections import has_node, in_own_transaction, runs_first
-from .postgresql.agreement import check_queued, check_write
-from .retrying import check_statement, note_commit
 
 __all__ = [
     "OUTAGES",

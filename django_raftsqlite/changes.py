@@ -18,7 +18,11 @@ from django.db.migrations.utils import resolve_relation
 from django.db.models import Model, QuerySet
 from django.db.transaction import TransactionManagementError
 
-from .consistency import reads
+from .backend.consistency import reads
+from .backend.gateway import Gateway, gateway
+from .backend.gateway.connections import fenced, has_node, require_node
+from .backend.migrating import watches
+from .backend.migrating.watches import CHANGES, NEWEST, POSITIONS, WATCHED, Watched, from_json, table_of
 from .core.common.clock import monotonic
 from .core.common.interruptions import is_interruption
 from .errors import (
@@ -30,11 +34,7 @@ from .errors import (
     TransactionConflict,
     Unavailable,
 )
-from .gateway import Gateway, gateway
-from .gateway.connections import fenced, has_node, require_node
 from .locks import Held, lock
-from .migrating import watches
-from .migrating.watches import CHANGES, NEWEST, POSITIONS, WATCHED, Watched, from_json, table_of
 
 __all__ = ["Unwatch", "Watch", "follow"]
 

@@ -25,10 +25,10 @@ from typing import Any, Final, NamedTuple, TypeVar
 from django.db import DEFAULT_DB_ALIAS, DataError, Error, OperationalError, connections, transaction
 
 from . import batches
-from .configuration import TEST
-from .consistency import reads
-from .gateway import Gateway, OwnTable
-from .gateway.connections import in_tests, knows_entry_time
+from .backend.configuration import TEST
+from .backend.consistency import reads
+from .backend.gateway import Gateway, OwnTable
+from .backend.gateway.connections import in_tests, knows_entry_time
 
 __all__ = [
     "AT_ONCE",

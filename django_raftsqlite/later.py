@@ -21,8 +21,8 @@ from django.db.models import Manager, Model, QuerySet
 from django.db.models.sql import InsertQuery, UpdateQuery
 
 from . import batches
+from .backend.gateway.batches import OUTAGES
 from .batches import flush
-from .gateway.batches import OUTAGES
 from .signals import send_later_failed
 
 __all__ = ["flush", "insert", "update"]

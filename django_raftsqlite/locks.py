@@ -16,11 +16,8 @@ from asgiref.sync import sync_to_async
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.transaction import TransactionManagementError
 
-from .core.common.decorators import F, wrapped
-from .core.common.interruptions import Event
-from .core.common.removed import instead_of_concurrent
-from .gateway import MAX_LEASE_MS, MAX_NAME_LENGTH, gateway, locks
-from .gateway.connections import (
+from .backend.gateway import MAX_LEASE_MS, MAX_NAME_LENGTH, gateway, locks
+from .backend.gateway.connections import (
     check_at_commit,
     fenced,
     has_read,
@@ -31,6 +28,9 @@ from .gateway.connections import (
     snapshot,
     take_kept,
 )
+from .core.common.decorators import F, wrapped
+from .core.common.interruptions import Event
+from .core.common.removed import instead_of_concurrent
 
 __all__ = ["SHORTEST_LEASE", "Held", "lock"]
 

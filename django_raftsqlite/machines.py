@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Mapping
 
-from .configuration.following import port_offset, shifted
+from .backend.configuration.following import port_offset, shifted
 from .core.common.clock import monotonic
 from .core.exceptions import OperationalError
 from .core.node.api import Backend

@@ -14,12 +14,12 @@ from django.db import connections
 from django.http import HttpRequest, HttpResponse, HttpResponseBase, HttpResponseServerError, StreamingHttpResponse
 from django.utils.cache import add_never_cache_headers, patch_vary_headers
 
-from .consistency import UserSession, user_session
+from .backend.consistency import UserSession, user_session
+from .backend.tokens import committed, decode, encode
 from .core.driver.freshness import SeenState
 from .core.exceptions import Error
 from .errors import Unavailable
 from .status import aliases
-from .tokens import committed, decode, encode
 
 __all__ = ["OF_THIS_NODE", "SAFE_METHODS", "SessionConsistencyMiddleware"]
 

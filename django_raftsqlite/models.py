@@ -6,7 +6,7 @@ from typing import Any
 
 from django.db import models
 
-from .web.access import PERMISSIONS
+from .backend.web.access import PERMISSIONS
 
 __all__ = ["Raft"]
 

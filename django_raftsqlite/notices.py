@@ -23,10 +23,10 @@ from asgiref.sync import sync_to_async
 from django.core.serializers.json import DjangoJSONEncoder
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
+from .backend.gateway import Gateway, OwnTable, SQLiteConnection, gateway
 from .core.common.clock import monotonic
 from .core.common.interruptions import Event
 from .core.common.shortages import outlives_shortages, start_thread
-from .gateway import Gateway, OwnTable, SQLiteConnection, gateway
 
 __all__ = [
     "LARGEST",

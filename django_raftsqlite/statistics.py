@@ -9,11 +9,11 @@ from typing import Any, NamedTuple
 import apsw
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
+from .backend.gateway import gateway
 from .core.common.protocols import STATISTICS_SINCE
 from .core.sqlite import service_tables
 from .core.sqlite.tables import PREFIX
 from .core.sqlite.text import quoted
-from .gateway import gateway
 
 __all__ = ["DRAINED", "FEWEST_ROWS", "SAFE_SINCE", "analyze"]
 

@@ -12,8 +12,8 @@ from typing import Literal, cast
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, Error, connections
 
-from .configuration import configure
-from .configuration.following import followed_by
+from .backend.configuration import configure
+from .backend.configuration.following import followed_by
 from .core.exceptions import OperationalError
 from .core.node.process import ProcessNode
 from .core.node.registry import open_node

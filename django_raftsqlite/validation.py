@@ -10,9 +10,9 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.db.backends.base.validation import BaseDatabaseValidation
 
+from .backend.configuration import TEST, Configuration, configure, find_problems
+from .backend.consistency import reads
 from .checks import caches, compatibility, contrib, libraries, migrations, moving, node, plain_schemas, settings, site
-from .configuration import TEST, Configuration, configure, find_problems
-from .consistency import reads
 from .core.node.start.members_file import is_alone
 from .status import aliases
 

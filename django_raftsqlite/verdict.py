@@ -6,11 +6,11 @@ import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
+from .backend.configuration.following import followed_by, port_offset, shifted
+from .backend.configuration.purposes import only_caches
 from .checks.certificates import SOON
 from .checks.coverage import uncovered
 from .checks.node import BACKUP_AGE_SECONDS, CLOCKS_APART_SECONDS
-from .configuration.following import followed_by, port_offset, shifted
-from .configuration.purposes import only_caches
 from .core.common.encryption import FIND_KEY
 from .core.common.wording import catching_up, left_archive, seconds, size
 from .core.node.status_types import ArchiveStatus, BackupStatus, MemberStatus, NodeStatus, SqliteMoveStatus

@@ -15,8 +15,8 @@ from ledger.models import Account, Event
 from ledger.services import transfer
 
 from django_raftsqlite import later
+from django_raftsqlite.backend.consistency import reads
 from django_raftsqlite.cache import GroupCache
-from django_raftsqlite.consistency import reads
 from django_raftsqlite.keys import Namespace
 from django_raftsqlite.locks import lock
 from django_raftsqlite.notices import notify

@@ -13,8 +13,8 @@ import psutil
 from django.core.management import call_command
 from django.db import connection, models, transaction
 
+from django_raftsqlite.backend.migrating.watches import MOST_KEPT
 from django_raftsqlite.changes import Watch
-from django_raftsqlite.migrating.watches import MOST_KEPT
 
 ROUND_SECONDS = 0.4
 

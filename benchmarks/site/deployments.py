@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from django_raftsqlite.configuration.following import shifted
+from django_raftsqlite.backend.configuration.following import shifted
 from tests.process.cluster import ROOT, wait_until
 from tests.support import setups
 from tests.support.deadlines import scaled

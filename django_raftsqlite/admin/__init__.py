@@ -20,14 +20,14 @@ from django.urls import path, reverse
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_POST, require_safe
 
+from ..backend.web.access import APP, MODEL
+from ..backend.web.access import CHANGE as MAY_ACT
+from ..backend.web.access import VIEW as MAY_LOOK
 from ..core.node.status_types import NodeStatus, TransactionStatus
 from ..models import Raft
+from ..ops.leaderless import needs_no_leader, offers_login
 from ..status import aliases, node_figures, node_status
 from ..verdict import Verdict, judge
-from ..web.access import APP, MODEL
-from ..web.access import CHANGE as MAY_ACT
-from ..web.access import VIEW as MAY_LOOK
-from ..web.leaderless import needs_no_leader, offers_login
 from .actions import ACTIONS, Action, ActionFailed
 from .picture import Picture, broken, picture
 

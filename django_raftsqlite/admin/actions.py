@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from django.conf import settings
 from django.db import connections
 
+from ..backend.configuration import configure
+from ..backend.configuration.following import with_followers
 from ..backups.places import storage_place
 from ..backups.taking import BackupFailed, take_backup
-from ..configuration import configure
-from ..configuration.following import with_followers
 from ..core.node.status_types import MemberStatus, NodeStatus
 from ..machines import change_machine
 from ..status import node_of, votes

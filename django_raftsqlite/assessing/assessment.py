@@ -15,13 +15,13 @@ from django.apps import apps
 from django.core import checks
 from django.db import DEFAULT_DB_ALIAS, connections
 
+from ..backend.configuration import configure
+from ..backend.configuration.following import ENGINE
+from ..backend.migrating.advice import OPTION
+from ..backend.migrating.trial import temporary_databases
+from ..backend.postgresql.collation.names import meaning_of
 from ..checks.moving import left_behind
-from ..configuration import configure
-from ..configuration.following import ENGINE
 from ..core.common.interruptions import raise_if_interruption
-from ..migrating.advice import OPTION
-from ..migrating.trial import temporary_databases
-from ..postgresql.collation.names import meaning_of
 from ..validation import check_alias
 from . import comparisons, raw_sql, sources
 from .comparisons import Guards, Unused
@@ -29,7 +29,7 @@ from .dialect import Dialect, Verdict
 
 _SQL_SUFFIXES: Final = (".sql", ".psql", ".pgsql")
 _SEQUENCES: Final = re.compile(r"(?i)\b(?:setval|nextval|currval|last_value|restart)\b")
-"""The statements that ``migrating/sequences.py`` translates."""
+"""The statements that ``backend/migrating/sequences.py`` translates."""
 _OMITTED: Final = frozenset({"raftsqlite.W006", "raftsqlite.W064"})
 """The checks that only the temporary databases cause, or that the reading of the source repeats."""
 
@@ -195,7 +195,7 @@ def _expressions(source: sources.Source, connection: Any) -> Iterator[Finding]:
 
 def _refused_expressions() -> set[str]:
     with suppress(ImportError):  # without psycopg, the project cannot import them either
-        from ..postgresql.contrib.others import REFUSED  # noqa: PLC0415
+        from ..backend.postgresql.contrib.others import REFUSED  # noqa: PLC0415
 
         return {each.__name__ for each in REFUSED}
     return set()

@@ -16,11 +16,11 @@ from typing import Any, Final, NamedTuple
 import apsw
 from django.apps import apps
 
+from ..backend.functions import everyday
 from ..core.common.unhooked import UnhookedConnection
 from ..core.exceptions import ProgrammingError
 from ..core.sqlite import text as sql_text
 from ..core.sqlite.determinism.functions import Registrar, register
-from ..postgresql.functions import everyday
 from .raw_sql import HOLE, RawSql, Shape, expression_classes
 
 

@@ -13,10 +13,10 @@ from typing import Any
 
 from django.db import connections
 
-from ..consistency import used_databases
+from ..backend.consistency import used_databases
+from ..backend.gateway import Gateway
+from ..backend.gateway.connections import has_node, snapshot
 from ..core.exceptions import Error
-from ..gateway import Gateway
-from ..gateway.connections import has_node, snapshot
 
 _METHODS = {
     ("contenttypes", "ContentTypeManager"): ("get_by_natural_key", "get_for_id", "get_for_model", "get_for_models"),

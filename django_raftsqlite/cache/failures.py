@@ -8,8 +8,8 @@ from types import TracebackType
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DataError, Error, OperationalError
 
-from ..gateway.batches import DropLog
-from ..gateway.connections import django_errors
+from ..backend.gateway.batches import DropLog
+from ..backend.gateway.connections import django_errors
 from .sessions import report
 
 logger = logging.getLogger("django_raftsqlite.cache")

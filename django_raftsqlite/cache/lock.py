@@ -19,11 +19,11 @@ from weakref import WeakValueDictionary
 from django.db import OperationalError
 from django.utils.encoding import force_bytes
 
+from ..backend.gateway import uptime
+from ..backend.gateway.connections import django_errors
 from ..core import exceptions
 from ..core.common.interruptions import Event
 from ..errors import LockLost
-from ..gateway import uptime
-from ..gateway.connections import django_errors
 from .registry import process_cache
 from .standard import StandardCache, awaited
 from .statements import ADD, EXTEND, RELEASE, RENEW, Asked

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from ..gateway import uptime
+from ..backend.gateway import uptime
 from .statements import BURY, EXPIRED, FILLED, OLDEST, Asked, deletes
 
 CHECK_INTERVAL_MS = 1000

@@ -14,9 +14,9 @@ import logging
 from contextlib import suppress
 from contextvars import ContextVar
 
-from ..consistency import used_databases
+from ..backend.consistency import used_databases
+from ..backend.gateway import NEWEST, Gateway, Position, uptime
 from ..core.exceptions import Error
-from ..gateway import NEWEST, Gateway, Position, uptime
 from .statements import CLEAR_ALL_PASSING, MARK, RAISE_MARK, REPLACE_MARK, Asked
 from .store import Store
 

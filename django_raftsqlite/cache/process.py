@@ -9,9 +9,9 @@ from math import inf
 
 from django.db import connections
 
+from ..backend.gateway import Result, uptime
+from ..backend.gateway.batches import require_results
 from ..core.common.interruptions import Event
-from ..gateway import Result, uptime
-from ..gateway.batches import require_results
 from .maintenance import Maintenance
 from .ordering import Marks
 from .statements import ENTRIES, GET, KEYS, MARKS, Asked, Stored, looks

@@ -8,12 +8,12 @@ from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 
-from ..configuration import configure
-from ..configuration.purposes import is_routed_to
-from ..consistency import before_read
+from ..backend.configuration import configure
+from ..backend.configuration.purposes import is_routed_to
+from ..backend.consistency import before_read
+from ..backend.gateway import Registry, gateway, is_standalone_beside_cluster
+from ..backend.gateway.connections import has_node, in_tests
 from ..core.common.wording import listed
-from ..gateway import Registry, gateway, is_standalone_beside_cluster
-from ..gateway.connections import has_node, in_tests
 from .process import ProcessCache
 from .store import MemoryStore, NodeStore, TestDatabaseStore
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from django.db import DEFAULT_DB_ALIAS, connections
 
-from ..gateway import gateway
+from ..backend.gateway import gateway
 from .backend import group_caches
 from .registry import process_cache, wrapper_of
 from .statements import CLEAR_ALL_PASSING, SET_MARK

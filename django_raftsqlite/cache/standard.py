@@ -13,8 +13,8 @@ from django.contrib.sessions.backends.base import UpdateError
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.db import DataError
 
+from ..backend.gateway import Result
 from ..core.exceptions import Unavailable
-from ..gateway import Result
 from .failures import IGNORED, OF_SESSIONS, RAISED, Failures
 from .maintenance import ROW, Limits
 from .options import alias_of, read_options

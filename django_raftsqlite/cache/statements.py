@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from ..gateway import ENTRY_TIME, OwnTable
+from ..backend.gateway import ENTRY_TIME, OwnTable
 
 Stored = int | bytes
 """A value in the table. Integers are not pickled, so that SQL can add to them."""

@@ -11,11 +11,11 @@ from typing import Any
 import apsw
 from django.core.exceptions import ImproperlyConfigured
 
-from ..consistency import AliasUsage
+from ..backend.consistency import AliasUsage
+from ..backend.gateway import NEWEST, Freshness, Gateway, Result, from_reader, memory_database, uptime
+from ..backend.gateway.batches import Answer
+from ..backend.gateway.connections import writing_alias
 from ..core.exceptions import Error, Unavailable
-from ..gateway import NEWEST, Freshness, Gateway, Result, from_reader, memory_database, uptime
-from ..gateway.batches import Answer
-from ..gateway.connections import writing_alias
 from .statements import ENTRIES, Asked
 
 POLL_SECONDS = 0.005

@@ -9,9 +9,9 @@ from weakref import WeakValueDictionary
 
 from django.db import Error, OperationalError, connections
 
+from ..backend.gateway import Gateway
+from ..backend.gateway.connections import has_node, runs_first, runs_last, will_commit
 from ..core import exceptions
-from ..gateway import Gateway
-from ..gateway.connections import has_node, runs_first, runs_last, will_commit
 
 logger = logging.getLogger("django_raftsqlite.cache")
 

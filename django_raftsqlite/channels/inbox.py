@@ -12,9 +12,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
 
+from ..backend.gateway import Gateway
 from ..core.common.clock import monotonic
 from ..core.common.shortages import outlives_shortages, start_thread
-from ..gateway import Gateway
 from .outbox import Outbox
 from .table import AFTER, MEMBERS, NEWEST, TABLE, Kind, Row
 

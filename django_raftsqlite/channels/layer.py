@@ -20,13 +20,13 @@ from channels.layers import BaseChannelLayer
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, OperationalError, connections
 
+from ..backend.gateway import Gateway, gateway
+from ..backend.gateway.batches import STALLED_SECONDS, count_dropped, require_results
+from ..backend.gateway.connections import has_node
+from ..backend.gateway.relay import Relayed
 from ..core.common.clock import monotonic
 from ..core.exceptions import Error
 from ..errors import Unavailable
-from ..gateway import Gateway, gateway
-from ..gateway.batches import STALLED_SECONDS, count_dropped, require_results
-from ..gateway.connections import has_node
-from ..gateway.relay import Relayed
 from . import table
 from .inbox import SWEEP_INTERVAL_SECONDS, Inbox
 from .outbox import Outbox

@@ -9,12 +9,12 @@ from itertools import count
 from math import inf
 from typing import Any
 
+from ..backend.gateway import Gateway
+from ..backend.gateway.batches import Asked
+from ..backend.gateway.relay import Relayed
 from ..core.common.clock import monotonic
 from ..core.common.interruptions import is_done
 from ..core.exceptions import Error, Unavailable
-from ..gateway import Gateway
-from ..gateway.batches import Asked
-from ..gateway.relay import Relayed
 from .table import ONCE, PRUNE, TABLE
 
 PRUNE_INTERVAL_SECONDS = 1.0

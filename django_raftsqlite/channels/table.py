@@ -3,7 +3,7 @@
 import enum
 from typing import NamedTuple
 
-from ..gateway import OwnTable
+from ..backend.gateway import OwnTable
 
 
 class Kind(enum.IntEnum):

@@ -10,14 +10,14 @@ from django.apps import apps
 from django.core import checks
 from django.db import Error, connections, models, router
 
-from ..configuration import Configuration
-from ..consistency import reads
-from ..postgresql.agreement import disagreement
-from ..postgresql.collation.editor import findings
-from ..postgresql.constraints import DEFERRABLE_HINT, clock_faults, deferrable_faults
-from ..postgresql.expressions.now import FRACTION, now_sql
-from ..postgresql.functions.decimals import STORED_DIGITS
-from ..postgresql.marker import look_up, stored_setup
+from ..backend.configuration import Configuration
+from ..backend.consistency import reads
+from ..backend.functions.decimals import STORED_DIGITS
+from ..backend.postgresql.agreement import disagreement
+from ..backend.postgresql.collation.editor import findings
+from ..backend.postgresql.constraints import DEFERRABLE_HINT, clock_faults, deferrable_faults
+from ..backend.postgresql.expressions.now import FRACTION, now_sql
+from ..backend.postgresql.marker import look_up, stored_setup
 
 
 def of_constraints(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:

@@ -19,8 +19,8 @@ from django.db.migrations.recorder import MigrationRecorder
 from django.db.models import Field, Index
 
 from ..assessing import sources
-from ..configuration import Configuration
-from ..configuration.setups import POSTGRESQL_OPTIONS
+from ..backend.configuration import Configuration
+from ..backend.configuration.setups import POSTGRESQL_OPTIONS
 from ..core.sqlite.determinism.stemmer import NO_STEMMER, stemmer_version
 
 _PACKAGE: Final = "django.contrib.postgres."
@@ -59,7 +59,7 @@ def _parts(alias: str) -> Iterator[tuple[Any, Any]]:
 
 def _faults(part: Any, connection: Any) -> Iterator[tuple[str, str]]:
     """Yield what cannot work in a part of a model or a migration, and a hint."""
-    from ..postgresql.collation.names import meaning_of  # noqa: PLC0415 - other aliases need none of it
+    from ..backend.postgresql.collation.names import meaning_of  # noqa: PLC0415 - other aliases need none of it
 
     yield from ((f"{_PACKAGE[:-1]}'s {name}", _REFUSED[base]) for name, base in _classes(part) if base in _REFUSED)
     if (collation := getattr(part, "db_collation", None)) and not meaning_of(collation, connection):
@@ -94,7 +94,8 @@ def of_models(configurations: Mapping[str, Configuration]) -> Iterator[checks.Ch
 
 
 def _is_empty(model: Any, part: Any, alias: str) -> bool:
-    from ..postgresql.inverted.declarations import can_build, is_served  # noqa: PLC0415 - for the setting only
+    # For the setting only.
+    from ..backend.postgresql.inverted.declarations import can_build, is_served  # noqa: PLC0415
 
     if not isinstance(part, Index) or is_served(model, part, connections[alias]):
         return False
@@ -173,8 +174,8 @@ def of_stored_vectors(alias: str) -> Iterator[checks.CheckMessage]:
 
 def _vectors(alias: str) -> list[str]:
     """Return the names of the fields that store search vectors."""
-    from ..postgresql.expressions.search import search_type  # noqa: PLC0415 - other aliases need none of it
-    from ..postgresql.expressions.types import column_field  # noqa: PLC0415
+    from ..backend.postgresql.expressions.search import search_type  # noqa: PLC0415 - other aliases need none of it
+    from ..backend.postgresql.expressions.types import column_field  # noqa: PLC0415
 
     models = [model for model in apps.get_models() if router.allow_migrate_model(alias, model)]
     fields = [each for model in models for each in model._meta.local_fields if not each.is_relation]

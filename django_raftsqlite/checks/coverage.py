@@ -10,11 +10,11 @@ import apsw
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 
+from ..backend.configuration import configure
+from ..backend.configuration.purposes import holds_cache, holds_files, only_caches
+from ..backend.gateway import is_standalone_beside_cluster
 from ..backups.ownership import owner_of
-from ..configuration import configure
-from ..configuration.purposes import holds_cache, holds_files, only_caches
 from ..core.node.api import NodeConfig
-from ..gateway import is_standalone_beside_cluster
 from ..status import aliases
 
 

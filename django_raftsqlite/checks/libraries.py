@@ -13,7 +13,7 @@ from django.core import checks
 from django.db import connections, router
 
 from .. import dbapi
-from ..configuration import Configuration
+from ..backend.configuration import Configuration
 from ..core.common.interruptions import raise_if_interruption
 
 _KNOWN_TYPE: Final = re.compile(

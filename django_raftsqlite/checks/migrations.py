@@ -13,11 +13,11 @@ from django.core import checks
 from django.db import connections
 from django.db.migrations.loader import MigrationLoader
 
-from ..configuration import Configuration
+from ..backend.configuration import Configuration
+from ..backend.migrating.advice import OPTION
+from ..backend.migrating.skipping import listed
+from ..backend.postgresql.marker import stored_setup
 from ..core.common.interruptions import raise_if_interruption
-from ..migrating.advice import OPTION
-from ..migrating.skipping import listed
-from ..postgresql.marker import stored_setup
 
 before_migrating: ContextVar[bool] = ContextVar("before_migrating", default=False)
 """Whether `migrate` runs the checks. The tables are then about to change, perhaps by another machine."""
@@ -25,7 +25,8 @@ before_migrating: ContextVar[bool] = ContextVar("before_migrating", default=Fals
 
 def of_tables(connection: Any) -> list[checks.CheckMessage]:
     """Warn of each table that differs from its model."""
-    from ..migrating.comparing.database import Report, compare  # noqa: PLC0415 - most commands need none of it
+    # Most commands need none of it.
+    from ..backend.migrating.comparing.database import Report, compare  # noqa: PLC0415
 
     try:
         # A database that is made for the other setup has an error of its own.

@@ -12,8 +12,8 @@ from django.core import checks
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from ..assessing import comparisons, sources
-from ..configuration import Configuration
-from ..configuration.following import ENGINE
+from ..backend.configuration import Configuration
+from ..backend.configuration.following import ENGINE
 
 
 def of_aliases(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:

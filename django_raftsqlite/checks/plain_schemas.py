@@ -12,7 +12,7 @@ from django.core.exceptions import FieldError
 from django.db import connections, models, router
 from django.db.models.sql import Query
 
-from ..configuration import Configuration
+from ..backend.configuration import Configuration
 
 
 def of_models(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:

@@ -14,7 +14,7 @@ from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
-from ..configuration import TEST, Configuration
+from ..backend.configuration import TEST, Configuration
 from . import contrib, libraries, moving
 
 _passed: set[str] = set()

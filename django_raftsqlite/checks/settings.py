@@ -17,9 +17,10 @@ import django
 from django.conf import settings
 from django.core import checks
 
-from ..configuration import Configuration
-from ..configuration.following import FirstGroup, followed_by
-from ..configuration.given import Problem
+from ..backend.configuration import Configuration
+from ..backend.configuration.following import FirstGroup, followed_by
+from ..backend.configuration.given import Problem
+from ..backend.web.access import TOKEN_MINIMUM
 from ..core.common.addresses import split_address
 from ..core.common.disks import HOST_FILE_SYSTEMS, file_system_of
 from ..core.common.interruptions import raise_if_interruption
@@ -32,7 +33,6 @@ from ..core.sqlite.determinism.capabilities import extensions_of
 from ..core.sqlite.free_space import temporary_folder, temporary_space_warning
 from ..core.sqlite.sql.classify import Kind, classify
 from ..core.sqlite.sql.pragmas import IGNORED
-from ..web.access import TOKEN_MINIMUM
 from . import certificates
 
 NEWEST_TESTED_DJANGO = (6, 1)

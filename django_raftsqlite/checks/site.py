@@ -12,11 +12,11 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.utils.module_loading import import_string
 
-from ..configuration import Configuration, configure
-from ..configuration.purposes import may_be_ours
+from ..backend.configuration import Configuration, configure
+from ..backend.configuration.purposes import may_be_ours
+from ..backend.web.shared_folders import SHARING_ADVICE, upload_folders
 from ..middleware import SessionConsistencyMiddleware
 from ..status import has_leader
-from ..web.shared_folders import SHARING_ADVICE, upload_folders
 from .caches import is_a
 from .node import status_of
 

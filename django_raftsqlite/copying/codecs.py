@@ -12,10 +12,10 @@ from ipaddress import IPv6Address
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from ..postgresql.containers import element_type, is_array, is_json
-from ..postgresql.expressions.wide_decimals import shortened
-from ..postgresql.functions import arrays, decimals
-from ..postgresql.functions import json as jsonb
+from ..backend.functions import arrays, decimals
+from ..backend.functions import json as jsonb
+from ..backend.postgresql.containers import element_type, is_array, is_json
+from ..backend.postgresql.expressions.wide_decimals import shortened
 
 Convert = Callable[[Any], Any]
 

@@ -9,9 +9,9 @@ from typing import Any
 
 from django.db import connections
 
-from ..postgresql.containers import is_array
-from ..postgresql.expressions.types import column_field
-from ..postgresql.functions.search.configurations import DEFAULT, configuration
+from ..backend.functions.search.configurations import DEFAULT, configuration
+from ..backend.postgresql.containers import is_array
+from ..backend.postgresql.expressions.types import column_field
 from .codecs import is_compatible
 from .engines import CopyFailed, Engine, Postgresql
 from .plan import POSTGRESQL_NAME_LENGTH, Plan
@@ -185,7 +185,7 @@ def _lost_rules(old: Table, new: Table) -> Iterator[tuple[str, str]]:
 
 
 def _keeps_collation(field: Any, alias: str) -> bool:
-    from ..postgresql.collation.names import meaning_of  # noqa: PLC0415 - other aliases need none of it
+    from ..backend.postgresql.collation.names import meaning_of  # noqa: PLC0415 - other aliases need none of it
 
     name = getattr(field, "db_collation", None)
     return bool(name and is_compatible(connections[alias]) and meaning_of(name, connections[alias]))

@@ -9,9 +9,9 @@ from django.apps import apps
 from django.db import connections, router
 from django.db.backends.utils import strip_quotes, truncate_name
 
-from ..migrating.watches import POSITIONS
-from ..postgresql.expressions.types import column_field
-from ..postgresql.marker import MARKER
+from ..backend.migrating.watches import POSITIONS
+from ..backend.postgresql.expressions.types import column_field
+from ..backend.postgresql.marker import MARKER
 from .codecs import SEARCH_VECTOR, Codec, codec_for, codec_of, is_compatible, stored_type
 from .engines import CopyFailed, Engine
 from .tables import Table

@@ -9,11 +9,11 @@ from contextlib import contextmanager
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
+from ..backend.gateway import Gateway, NodeConfig, OwnTable
+from ..backend.gateway.batches import require_results
 from ..core.common.interruptions import Event
 from ..core.common.shortages import outlives_shortages
 from ..core.exceptions import Error
-from ..gateway import Gateway, NodeConfig, OwnTable
-from ..gateway.batches import require_results
 
 logger = logging.getLogger("django_raftsqlite.http")
 

@@ -12,6 +12,7 @@ from datetime import UTC, datetime, timedelta
 from mmap import MAP_PRIVATE, mmap
 from typing import Any, NamedTuple
 
+from ..backend.gateway import Row
 from ..core.exceptions import (
     CommitOutcomeUnknown,
     DataError,
@@ -24,7 +25,6 @@ from ..core.exceptions import (
     Unavailable,
     WriteAborted,
 )
-from ..gateway import Row
 from .limits import MIB, Refused, Room, WorkerUnavailable, size_of
 from .parsing import Options
 

@@ -9,12 +9,12 @@ from contextlib import closing
 from pathlib import Path
 from typing import IO
 
+from ..backend.gateway import PREFIX, Gateway, SQLiteConnection
 from ..backups.places import BLOCK, Folder
 from ..backups.restoring import from_file
 from ..backups.taking import scratch_folder, take_backup
 from ..core.sqlite.file.copying import need_space
 from ..core.sqlite.text import quoted
-from ..gateway import PREFIX, Gateway, SQLiteConnection
 from .bodies import Stream
 from .credentials import Hidden, needs_permission
 from .dumps import dump

@@ -14,8 +14,8 @@ from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
+from ..backend.gateway import Gateway
 from ..core.sqlite.text import outer_tokens, quoted, target_table, tokens, traits, without_comments
-from ..gateway import Gateway
 from .limits import Refused
 
 Hidden = frozenset[tuple[str, str]]

@@ -8,8 +8,8 @@ from typing import Any
 
 import apsw
 
+from ..backend.gateway import SQLiteConnection
 from ..core.sqlite.text import quoted, tokens, without_comments
-from ..gateway import SQLiteConnection
 from .limits import Refused
 from .statements import OURS
 

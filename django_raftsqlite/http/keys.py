@@ -14,10 +14,10 @@ from typing import Any
 from django.db import DataError, Error, IntegrityError, connections, transaction
 from django.http import HttpRequest, HttpResponse, JsonResponse
 
-from ..consistency import reads
+from ..backend.consistency import reads
+from ..backend.retrying import retry
 from ..errors import TransactionConflict
 from ..keys import Entry, Namespace, from_json, to_json
-from ..retrying import retry
 from .parsing import BadRequest
 from .repeated import AnsweredBefore, Repeatable
 

@@ -8,8 +8,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields
 from typing import Any, Literal, NamedTuple
 
+from ..backend.gateway import SeenState, SQLiteValue
 from ..core.sqlite.text import statements, tokens, traits, without_comments
-from ..gateway import SeenState, SQLiteValue
 from .limits import MOST_LISTS, MOST_STATEMENTS, Refused
 
 _UNITS = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "μs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}

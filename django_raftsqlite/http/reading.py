@@ -11,9 +11,9 @@ from typing import Any
 
 import apsw
 
+from ..backend.gateway import Counts, DatabaseFile, Gateway, SQLiteConnection, from_reader
 from ..core.common.clock import monotonic
 from ..core.sqlite.text import quoted, renamed
-from ..gateway import Counts, DatabaseFile, Gateway, SQLiteConnection, from_reader
 from .answers import Piece, StatementOutcome, Table, encode_rows, is_of_the_statement, kept, types_of
 from .credentials import Hidden, refuse_implicit_joins
 from .limits import MOST_ANSWER, OverLimit, Refused, Room, over_limit, time_limit

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import apsw
 
-from ..gateway import DatabaseFile, Gateway, SQLiteConnection
+from ..backend.gateway import DatabaseFile, Gateway, SQLiteConnection
 from .answers import encode_rows
 from .credentials import Hidden
 from .limits import MOST_ANSWER, OverLimit, Room, over_limit, time_limit

@@ -10,8 +10,8 @@ import hashlib
 
 from django.http import HttpRequest
 
-from ..gateway import Connection, Gateway, OwnTable
-from ..gateway.batches import require_results
+from ..backend.gateway import Connection, Gateway, OwnTable
+from ..backend.gateway.batches import require_results
 from .limits import LONGEST_KEY, MIB, MOST_KEPT, Refused
 from .parsing import BadRequest
 from .statements import ANSWERS

@@ -9,12 +9,12 @@ from copy import copy
 from functools import partial
 from itertools import groupby
 
+from ..backend.gateway import Connection, Counts, Ended, Gateway, Result, may_count
+from ..backend.gateway.batches import Answer, Limit, count_dropped, ended_after, run, run_together
 from ..core.common.clock import monotonic
 from ..core.common.interruptions import InternalTimeoutError, is_done, raise_if_interruption
 from ..core.exceptions import CommitOutcomeUnknown, IntegrityError, WriteAborted
 from ..core.sqlite.text import traits
-from ..gateway import Connection, Counts, Ended, Gateway, Result, may_count
-from ..gateway.batches import Answer, Limit, count_dropped, ended_after, run, run_together
 from .answers import MISTAKES, OUTAGES, StatementOutcome, Table, Written, encode_rows, logged, types_of
 from .credentials import Hidden, masked, needs_permission
 from .limits import MAX_WAIT_SECONDS, SLOWEST, OverLimit, Refused, Room, overdue, time_limit

@@ -13,10 +13,10 @@ from typing import NamedTuple
 
 import apsw
 
+from ..backend.gateway import DatabaseFile, Gateway, from_reader
 from ..backups.taking import scratch_folder
 from ..core.common.files import text_of
 from ..core.sqlite.text import statements, tokens, traits
-from ..gateway import DatabaseFile, Gateway, from_reader
 from .dumps import dump
 from .limits import MAX_READ_SECONDS, MOST_BODY, Refused
 from .parsing import BadRequest, ClientStatement, checked

@@ -7,9 +7,9 @@ from contextlib import suppress
 from django.http import HttpRequest
 from django.http.response import HttpResponseBase
 
-from .. import tokens
+from ..backend import tokens
+from ..backend.gateway import Freshness, Gateway, NodeConfig, SeenState
 from ..core.exceptions import Error, Unavailable
-from ..gateway import Freshness, Gateway, NodeConfig, SeenState
 from ..middleware import SessionConsistencyMiddleware
 from .parsing import BadRequest, Options
 

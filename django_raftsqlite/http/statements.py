@@ -9,9 +9,9 @@ from typing import Any, Final, NamedTuple
 
 import apsw
 
+from ..backend.gateway import PREFIX, DatabaseFile, SQLiteConnection
 from ..core.sqlite.sql import pragmas
 from ..core.sqlite.text import CONTROL, DEFINING, tokens, traits
-from ..gateway import PREFIX, DatabaseFile, SQLiteConnection
 from .credentials import NOTHING, Hidden, named_table, refuse_implicit_joins
 from .limits import Refused
 

@@ -16,7 +16,7 @@ from django.http import HttpRequest
 from django.http.response import HttpResponseBase
 from django.views.decorators.csrf import csrf_exempt
 
-from ..configuration import configure
+from ..backend.configuration import configure
 from .api import Api
 from .users import Users, UsersFault
 

@@ -30,10 +30,10 @@ from django.conf import settings
 from django.core.exceptions import AppRegistryNotReady
 from django.utils.module_loading import import_string
 
+from ..backend.gateway import DatabaseFile, Gateway
 from ..core.common.interruptions import Semaphore, try_acquire
 from ..core.common.memory import trim_heap
 from ..core.common.processes import interpreter
-from ..gateway import DatabaseFile, Gateway
 from .limits import (
     MAX_WAIT_SECONDS,
     MOST_MEMORY,

@@ -16,10 +16,10 @@ from types import FrameType
 
 from django.core.management.base import CommandError
 
+from django_raftsqlite.backend.gateway import Gateway
+from django_raftsqlite.backend.gateway.locks import RENEWALS, Held
 from django_raftsqlite.core.common.clock import boottime, monotonic
 from django_raftsqlite.core.exceptions import Error, LockTimeout, NotSupportedError
-from django_raftsqlite.gateway import Gateway
-from django_raftsqlite.gateway.locks import RENEWALS, Held
 
 from .leased import FORWARDED, POLL_SECONDS
 

@@ -8,9 +8,9 @@ import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
+from ..backend.gateway import NodeConfig
 from ..core.common.clock import monotonic
 from ..core.common.files import create
-from ..gateway import NodeConfig
 
 _TIME = struct.Struct("d")
 _SLOTS = 512

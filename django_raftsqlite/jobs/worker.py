@@ -24,15 +24,15 @@ from django.db.models import Q
 from django.db.transaction import TransactionManagementError
 from django.utils import timezone
 
-from ..consistency import reads
+from ..backend.consistency import reads
+from ..backend.gateway import NodeConfig, close_nodes, gateway, installed_release, is_outdated
+from ..backend.gateway.connections import in_own_transaction, serializable
+from ..backend.gateway.keeper import Keeper
+from ..backend.retrying import retry
 from ..core.common import logs
 from ..core.common.clock import monotonic
 from ..errors import LockLost, TransactionConflict, WriteAborted
-from ..gateway import NodeConfig, close_nodes, gateway, installed_release, is_outdated
-from ..gateway.connections import in_own_transaction, serializable
-from ..gateway.keeper import Keeper
 from ..locks import Held
-from ..retrying import retry
 from .pacing import is_due, make_due
 
 if TYPE_CHECKING:

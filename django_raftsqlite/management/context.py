@@ -12,9 +12,9 @@ from typing import Any
 from django.core.management.base import BaseCommand, CommandError
 from django.db import connections
 
-from ..configuration import Configuration, configure
-from ..configuration.following import with_followers
-from ..configuration.setups import with_setups
+from ..backend.configuration import Configuration, configure
+from ..backend.configuration.following import with_followers
+from ..backend.configuration.setups import with_setups
 from ..core.common.properties import cached_property
 from ..core.exceptions import OperationalError
 from ..core.node.api import NodeConfig

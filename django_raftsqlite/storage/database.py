@@ -12,12 +12,12 @@ import apsw
 from django.core.exceptions import ImproperlyConfigured
 from django.db import OperationalError, connections
 
-from ..configuration import configure
-from ..consistency import AliasUsage
+from ..backend.configuration import configure
+from ..backend.consistency import AliasUsage
+from ..backend.gateway import NEWEST, Registry, from_reader, gateway, is_standalone_beside_cluster, memory_database
+from ..backend.gateway.batches import Asked, require_results
+from ..backend.gateway.connections import django_errors, has_node, in_tests
 from ..core.common.clock import monotonic
-from ..gateway import NEWEST, Registry, from_reader, gateway, is_standalone_beside_cluster, memory_database
-from ..gateway.batches import Asked, require_results
-from ..gateway.connections import django_errors, has_node, in_tests
 
 COPIES = 4
 """A node writes each byte this often: to its log, to a temporary file, to the WAL and to the database."""

@@ -20,8 +20,8 @@ from django.core.files.storage import storages
 from django.db import OperationalError, models, router
 from django.utils.module_loading import import_string
 
-from ..gateway import OwnTable
-from ..gateway.batches import Asked
+from ..backend.gateway import OwnTable
+from ..backend.gateway.batches import Asked
 from .backend import GroupStorage
 from .store import _DELETE, _UNDELETE, Entry, Store, clean_name
 

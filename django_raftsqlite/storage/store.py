@@ -22,11 +22,11 @@ from typing import Any, NamedTuple
 from django.core.exceptions import SuspiciousFileOperation
 from django.db import DatabaseError, DataError, IntegrityError, OperationalError
 
+from ..backend.gateway import OwnTable
+from ..backend.gateway.batches import Asked
 from ..core.common.clock import monotonic
 from ..core.common.shortages import start_thread
 from ..errors import CommitOutcomeUnknown, Unavailable
-from ..gateway import OwnTable
-from ..gateway.batches import Asked
 from .database import Database, NoRoom
 
 logger = logging.getLogger("django_raftsqlite.storage")

@@ -13,9 +13,9 @@ from pathlib import Path
 
 from django.core.exceptions import SuspiciousFileOperation
 
+from ..backend.web.shared_folders import MARKS
 from ..core.common.files import sync_descriptor
 from ..core.common.progress import Progress
-from ..web.shared_folders import MARKS
 from .store import CHUNK, Entry, FileTooLarge, Store, clean_name
 
 _DIFFERS = "a different file has this name. Add --overwrite to replace it"

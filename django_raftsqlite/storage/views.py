@@ -18,7 +18,7 @@ from django.utils.cache import get_conditional_response
 from django.utils.http import content_disposition_header, http_date
 from django.views.decorators.http import require_safe
 
-from ..consistency import UserSession
+from ..backend.consistency import UserSession
 from .backend import GroupStorage, group_storage
 from .store import CHUNK, Entry, Store
 

@@ -14,6 +14,7 @@ import apsw
 import pytest
 from django.core.management.base import BaseCommand, CommandError
 
+from django_raftsqlite.backend.gateway.batches import Sender
 from django_raftsqlite.core.driver.connection import Connection
 from django_raftsqlite.core.exceptions import CommitOutcomeUnknown, OperationalError, Unavailable, WriteAborted
 from django_raftsqlite.core.node.apply import reserve
@@ -23,7 +24,6 @@ from django_raftsqlite.core.sqlite.errors import NodeFault
 from django_raftsqlite.core.sqlite.replay import transactions
 from django_raftsqlite.core.sqlite.replay.parts import PartTable
 from django_raftsqlite.core.sqlite.replay.transactions import TransactionRunner
-from django_raftsqlite.gateway.batches import Sender
 from django_raftsqlite.management.context import Context
 from django_raftsqlite.management.verbs import abort
 from tests.support.nodes import DEADLINE, InProcessNodes, cluster, eventually, read, statement, write

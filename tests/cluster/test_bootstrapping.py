@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from django_raftsqlite.configuration import configure
+from django_raftsqlite.backend.configuration import configure
 from django_raftsqlite.core.common.timing import BOOTSTRAP_DELAY_SECONDS
 from django_raftsqlite.core.exceptions import OperationalError, Unavailable
 from django_raftsqlite.core.node.api import NodeConfig, TLSFiles

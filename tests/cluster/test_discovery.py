@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.configuration.discovery import parse
+from django_raftsqlite.backend.configuration.discovery import parse
 from django_raftsqlite.core.exceptions import Unavailable
 from django_raftsqlite.core.node.api import NodeConfig
 from django_raftsqlite.core.node.process import ProcessNode

@@ -15,13 +15,13 @@ from typing import Any
 import pytest
 
 from django_raftsqlite import dbapi
+from django_raftsqlite.backend.gateway import locks
+from django_raftsqlite.backend.gateway.locks import Held, take
 from django_raftsqlite.core.exceptions import LockLost, NotSupportedError, OperationalError
 from django_raftsqlite.core.node.fences import environment
 from django_raftsqlite.core.node.process import ProcessNode
 from django_raftsqlite.core.sqlite.entry import Fence
 from django_raftsqlite.core.sqlite.replay import locks as applied
-from django_raftsqlite.gateway import locks
-from django_raftsqlite.gateway.locks import Held, take
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 
 SOAK = "RAFTSQLITE_SOAK_SECONDS" in os.environ

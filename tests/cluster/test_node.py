@@ -20,6 +20,7 @@ import apsw
 import pytest
 
 from django_raftsqlite import __version__
+from django_raftsqlite.backend.gateway.batches import sender
 from django_raftsqlite.core.driver.reading import Readers
 from django_raftsqlite.core.driver.serializable import SerializableTransaction
 from django_raftsqlite.core.driver.waiting.deadline import Deadline, Limits
@@ -44,7 +45,6 @@ from django_raftsqlite.core.node.requests import OriginClosed
 from django_raftsqlite.core.node.start.lock import FolderLock
 from django_raftsqlite.core.sqlite.entry import Result, Statement, Status, result_digest
 from django_raftsqlite.core.sqlite.errors import StatementError
-from django_raftsqlite.gateway.batches import sender
 from tests.support.forks import in_child
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, statement, write
 

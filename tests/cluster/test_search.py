@@ -8,14 +8,14 @@ from contextlib import closing
 import pytest
 
 from django_raftsqlite import dbapi
+from django_raftsqlite.backend.functions import register
+from django_raftsqlite.backend.functions.search import configurations
 from django_raftsqlite.core.common.clock import monotonic
 from django_raftsqlite.core.exceptions import CommitOutcomeUnknown, NotSupportedError
 from django_raftsqlite.core.node.status import report
 from django_raftsqlite.core.sqlite.determinism import stemmer
 from django_raftsqlite.core.sqlite.determinism.capabilities import c_functions_of_statement
 from django_raftsqlite.core.sqlite.replay.execution import result_of
-from django_raftsqlite.postgresql.functions import register
-from django_raftsqlite.postgresql.functions.search import configurations
 from tests.support.machines import Machines
 from tests.support.nodes import DEADLINE, InProcessNodes, cluster, eventually, read, write
 from tests.support.search_comparison import local_connection

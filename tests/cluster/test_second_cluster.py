@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from django_raftsqlite.configuration.following import FirstGroup, shifted
+from django_raftsqlite.backend.configuration.following import FirstGroup, shifted
 from django_raftsqlite.core.common.protocols import NEWEST, OLDEST
 from django_raftsqlite.core.exceptions import OperationalError, Unavailable
 from django_raftsqlite.core.node.api import NodeConfig, TLSFiles

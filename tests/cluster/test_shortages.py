@@ -16,6 +16,7 @@ from dataclasses import replace
 import pytest
 
 from django_raftsqlite import dbapi
+from django_raftsqlite.backend.gateway import locks
 from django_raftsqlite.core.common import shortages
 from django_raftsqlite.core.exceptions import CommitOutcomeUnknown, HostLost, OperationalError, Unavailable
 from django_raftsqlite.core.node.api import NodeConfig
@@ -26,7 +27,6 @@ from django_raftsqlite.core.node.events import Events
 from django_raftsqlite.core.node.process import ProcessNode
 from django_raftsqlite.core.node.registry import attach_node
 from django_raftsqlite.core.raft.net import transport
-from django_raftsqlite.gateway import locks
 from tests.support.nodes import cluster, eventually, read, write
 from tests.support.shortages import NO_THREAD, fails_once, without_threads
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.configuration import find_problems
+from django_raftsqlite.backend.configuration import find_problems
 from django_raftsqlite.core.exceptions import OperationalError, Unavailable
 from django_raftsqlite.core.node.api import NodeConfig
 from django_raftsqlite.core.node.process import ProcessNode

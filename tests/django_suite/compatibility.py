@@ -62,7 +62,7 @@ FAILING = {
 def excused(verdict: Verdict) -> Verdict:
     """Return a verdict that lists those failures, and the tests that the setting's feature flags skip."""
     import django_raftsqlite.base  # noqa: F401 - Django cannot import its SQLite features first
-    from django_raftsqlite.postgresql.features import DatabaseFeatures
+    from django_raftsqlite.backend.postgresql.features import DatabaseFeatures
 
     reasons = {name: reason for reason, names in FAILING.items() for name in names.split()}
     flags = [flag for flag in vars(DatabaseFeatures) if not flag.startswith("_")]

@@ -18,7 +18,7 @@ from django.db.models import F
 from django.db.models.functions import Now
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.configuration import configure
+from django_raftsqlite.backend.configuration import configure
 from django_raftsqlite.core.driver.locking.pace import JobPace
 from django_raftsqlite.core.node.api import Urgency
 from django_raftsqlite.core.node.process import ProcessNode

@@ -523,7 +523,7 @@ def converge(nodes: Sequence[ClusterNode], timeout: float = 30.0) -> dict[str, A
 
 _INSPECT = """
 import io, sys, apsw, apsw.shell
-from django_raftsqlite.postgresql.functions import collation
+from django_raftsqlite.backend.functions import collation
 connection = apsw.Connection(sys.argv[1], flags=apsw.SQLITE_OPEN_READONLY)
 connection.create_scalar_function(collation.EN_US, collation.en_us, 1, deterministic=True)
 out = io.StringIO()

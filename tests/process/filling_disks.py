@@ -10,7 +10,7 @@ from django.core.files.storage import default_storage
 from django.core.management import call_command
 from django.db import OperationalError, connections, transaction
 
-from django_raftsqlite.gateway import gateway
+from django_raftsqlite.backend.gateway import gateway
 from django_raftsqlite.status import Demands, why_not_ready
 
 from . import uploads

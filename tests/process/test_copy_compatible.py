@@ -96,7 +96,7 @@ def test_rows_that_are_older_than_a_column_are_copied_with_its_default(site):
 
 
 def test_fields_that_cannot_work_are_refused(site):
-    site("from unittest import mock", "from django_raftsqlite.postgresql.agreement import converting", "0")
+    site("from unittest import mock", "from django_raftsqlite.backend.postgresql.agreement import converting", "0")
     for patch, message in {
         "connection, 'compatibility', 'sqlite'": "Post.words is an array, which needs OPTIONS",
         "Post._meta.get_field('title'), 'db_type', lambda _: 'int4range'": "Post.title has the type int4range",

@@ -271,7 +271,7 @@ def test_an_archive_with_kept_ids_and_postgresqls_functions_is_restored(unpack: 
     assert json.loads(run_site(PRESENT, folder, [restore], [books])[-1]) == expected
 
 
-_MARK = "from django.db import connection; from django_raftsqlite.postgresql import marker as m"
+_MARK = "from django.db import connection; from django_raftsqlite.backend.postgresql import marker as m"
 MARKING = ["shell", "-c", f"{_MARK}; m.look_up(connection, m.MARK)"]
 """Marks a fixture whose first tables came from raw SQL. It leaves the stored indexes as they are."""
 CONVERTING = ["raft", "compatibility"]

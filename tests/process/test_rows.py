@@ -163,7 +163,7 @@ def test_migrations_that_do_more_than_add_things_are_refused_by_name(tmp_path):
 
 def test_rows_from_before_a_switch_of_compatibility_are_converted(site):
     key = site("Person.objects.create().pk")
-    site("from django_raftsqlite.postgresql.marker import MARK, UNMARK, look_up", "look_up(connection, MARK)")
+    site("from django_raftsqlite.backend.postgresql.marker import MARK, UNMARK, look_up", "look_up(connection, MARK)")
     then = site("now()")
     site("look_up(connection, UNMARK)", f"Person.objects.get(pk={key}).delete()")
     assert 'default agrees with "compatibility": "sqlite"' in site.raft(f"rows tangled.Person {key} --to {then}")

@@ -14,7 +14,7 @@ from django.conf import settings
 from django.core.files import File
 from django.core.files.storage import default_storage
 
-from django_raftsqlite.gateway import gateway
+from django_raftsqlite.backend.gateway import gateway
 
 from .worker import main
 

@@ -16,13 +16,13 @@ from django.db import connection, connections, transaction
 from ledger.models import Account, Event, Series
 
 from django_raftsqlite import reads, session_token
-from django_raftsqlite.configuration import configure
+from django_raftsqlite.backend.configuration import configure
+from django_raftsqlite.backend.tokens import encode
 from django_raftsqlite.core.driver.freshness import Level, SeenState
 from django_raftsqlite.core.node import registry
 from django_raftsqlite.core.raft.member.leases import ReadLease
 from django_raftsqlite.notices import listen, notify
 from django_raftsqlite.storage.store import Store
-from django_raftsqlite.tokens import encode
 
 from . import fatal, histories
 from .contention import contend

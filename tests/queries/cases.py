@@ -12,7 +12,7 @@ from typing import Any
 from django.contrib.contenttypes.models import ContentType
 from django.db import transaction
 
-from django_raftsqlite.postgresql.shortcuts import switched_off
+from django_raftsqlite.backend.postgresql.shortcuts import switched_off
 
 from . import features  # noqa: F401 - adds the templates and tables
 from .databases import Answer, Databases, answer_of, as_default, rolled_back

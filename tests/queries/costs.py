@@ -15,10 +15,10 @@ from unittest.mock import patch
 import apsw
 from django.db import transaction
 
+from django_raftsqlite.backend.gateway import Gateway
+from django_raftsqlite.backend.postgresql.inverted import catalog, maintenance, pending_list
+from django_raftsqlite.backend.postgresql.shortcuts import switched_off
 from django_raftsqlite.core.sqlite.determinism.functions import FunctionRegistry
-from django_raftsqlite.gateway import Gateway
-from django_raftsqlite.postgresql.inverted import catalog, maintenance, pending_list
-from django_raftsqlite.postgresql.shortcuts import switched_off
 
 from . import skewed
 from .cases import EQUAL, FAILURE, Case, Outcome, Runner

@@ -17,7 +17,7 @@ from django.db.models import QuerySet
 from django.db.utils import ConnectionHandler
 from django.test.utils import modify_settings, override_settings
 
-from django_raftsqlite.consistency import used_databases
+from django_raftsqlite.backend.consistency import used_databases
 from django_raftsqlite.core.node import api
 from django_raftsqlite.core.node.registry import close_nodes
 from tests.support.postgresql import running_postgresql

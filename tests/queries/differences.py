@@ -356,7 +356,9 @@ def _order_of_evaluation(difference: Difference) -> bool:
     if not any(map(_is_bad_value, errors)):
         return False
     if isinstance(difference.expected.error, ValidationError):  # Django may reject a later row than we do
-        with patch("django_raftsqlite.postgresql.compiler.assigned", lambda _field, value, _connection: value):
+        with patch(
+            "django_raftsqlite.backend.postgresql.compiler.assigned", lambda _field, value, _connection: value
+        ):
             if isinstance(difference.answers(difference.tree.code)[1].error, ValidationError):
                 return True
     if difference.seen.error is None and difference.on_postgresql(_written_joins()) == difference.seen:

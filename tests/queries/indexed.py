@@ -17,10 +17,10 @@ from django.db import IntegrityError, OperationalError, connection, models, tran
 from django.db.models import Case, F, Q, Value, When
 from django.db.models.functions import Upper
 
+from django_raftsqlite.backend.gateway import Gateway
+from django_raftsqlite.backend.postgresql.inverted import catalog, maintenance, narrowing, pending_list
 from django_raftsqlite.backups.restoring import RestoreFailed, from_file
 from django_raftsqlite.core import exceptions
-from django_raftsqlite.gateway import Gateway
-from django_raftsqlite.postgresql.inverted import catalog, maintenance, narrowing, pending_list
 
 SMALL = [
     (pending_list, "FEW_PENDING", 2),

@@ -14,10 +14,10 @@ from django.db.migrations.state import ModelState, ProjectState
 from django.db.models import Q
 from django.test.utils import CaptureQueriesContext, modify_settings, override_settings
 
+from django_raftsqlite.backend.gateway import Gateway
+from django_raftsqlite.backend.postgresql.inverted import catalog, commands, maintenance
 from django_raftsqlite.core.common.progress import SILENT
 from django_raftsqlite.core.common.protocols import NEWEST
-from django_raftsqlite.gateway import Gateway
-from django_raftsqlite.postgresql.inverted import catalog, commands, maintenance
 
 from .databases import node_that_speaks
 from .indexed import compare, model_with

@@ -19,7 +19,7 @@ from django.db.migrations.state import ProjectState
 from django.db.models import Count, F, OuterRef, Q, Value
 from django.db.models.functions import Cast, Coalesce, Greatest, Upper
 
-from django_raftsqlite.postgresql.containers import element_type
+from django_raftsqlite.backend.postgresql.containers import element_type
 
 from .databases import Databases, as_default
 from .models import Model

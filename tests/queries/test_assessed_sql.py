@@ -13,7 +13,7 @@ from django.db import connection, models
 
 from django_raftsqlite.assessing.dialect import RULES, Dialect
 from django_raftsqlite.assessing.raw_sql import RawSql, Shape
-from django_raftsqlite.configuration.sql import register_django_functions
+from django_raftsqlite.backend.configuration.sql import register_django_functions
 
 from .databases import rolled_back
 

@@ -26,9 +26,9 @@ from django.db.models.fields.tuple_lookups import Tuple, TupleGreaterThan
 from django.db.models.functions import Coalesce, Collate, Concat, Greatest, Least, Lower, Rank
 from django.test.utils import CaptureQueriesContext, override_settings
 
+from django_raftsqlite.backend import functions
+from django_raftsqlite.backend.functions import collation
 from django_raftsqlite.core.sqlite.determinism.functions import FunctionRegistry
-from django_raftsqlite.postgresql import functions
-from django_raftsqlite.postgresql.functions import collation
 from tests.support.seeds import choose_seed
 
 from .cases import FAILURE, Runner

@@ -16,8 +16,8 @@ from django.db.migrations.state import ProjectState
 from django.db.models import F
 from django.db.models.functions import Cast, Concat, Now, Upper
 
-from django_raftsqlite.migrating.rebuild import Rebuild
-from django_raftsqlite.postgresql.constraints import with_conflict_target
+from django_raftsqlite.backend.migrating.rebuild import Rebuild
+from django_raftsqlite.backend.postgresql.constraints import with_conflict_target
 
 from .databases import Databases, answer_of, as_default
 from .declared import attempt, model_of

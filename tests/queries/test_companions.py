@@ -18,11 +18,11 @@ from django.db.models.functions import Cast, Collate, Length, Lower
 from django.db.utils import ConnectionHandler
 from django.test.utils import CaptureQueriesContext
 
+from django_raftsqlite.backend.gateway import Gateway
+from django_raftsqlite.backend.postgresql.collation.editor import FEW_ROWS
 from django_raftsqlite.core.node import api
 from django_raftsqlite.core.node.registry import close_nodes
 from django_raftsqlite.core.sqlite.sql.table_keys import read_table_keys
-from django_raftsqlite.gateway import Gateway
-from django_raftsqlite.postgresql.collation.editor import FEW_ROWS
 from tests.support.nodes import eventually
 
 from .databases import as_default

@@ -18,8 +18,8 @@ from django.db.migrations.state import ProjectState
 from django.db.models import F, Q
 from django.db.models.functions import Lower, Now
 
-from django_raftsqlite.migrating.comparing.history import History
-from django_raftsqlite.migrating.comparing.tables import Comparison
+from django_raftsqlite.backend.migrating.comparing.history import History
+from django_raftsqlite.backend.migrating.comparing.tables import Comparison
 from tests.support import random_migrations as randomly
 from tests.support.seeds import choose_seed
 from tests.support.setups import POSTGRESQL

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from django.db import transaction
 
-from django_raftsqlite.postgresql import choosing
+from django_raftsqlite.backend.postgresql import choosing
 from tests.support import setups
 from tests.support.seeds import choose_seed
 

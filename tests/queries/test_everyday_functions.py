@@ -18,7 +18,7 @@ from django.db.models import F, Func, Value
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Cast
 
-from django_raftsqlite.postgresql.functions import everyday
+from django_raftsqlite.backend.functions import everyday
 from tests.support.seeds import choose_seed
 
 from .checked_projects import SWITCH, site

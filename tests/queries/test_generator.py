@@ -9,9 +9,9 @@ from unittest.mock import patch
 import pytest
 from django.db import DataError, NotSupportedError, OperationalError
 
+from django_raftsqlite.backend.features import DatabaseFeatures
+from django_raftsqlite.backend.operations import DatabaseOperations
 from django_raftsqlite.base import DatabaseWrapper
-from django_raftsqlite.features import DatabaseFeatures
-from django_raftsqlite.operations import DatabaseOperations
 from tests.support.seeds import choose_seed
 
 from .cases import EQUAL, FAILURE, REFUSED, Case, Runner

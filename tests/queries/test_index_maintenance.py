@@ -17,9 +17,9 @@ from django.contrib.postgres.fields import ArrayField
 from django.contrib.postgres.indexes import GinIndex
 from django.db import connection, models, transaction
 
+from django_raftsqlite.backend.gateway import Gateway
+from django_raftsqlite.backend.postgresql.inverted import catalog, maintenance, pending_list
 from django_raftsqlite.core.exceptions import TransactionConflict
-from django_raftsqlite.gateway import Gateway
-from django_raftsqlite.postgresql.inverted import catalog, maintenance, pending_list
 from tests.support.seeds import SOAK, choose_seed
 
 from .indexed import model_with, run

@@ -24,16 +24,23 @@ from django.db.models.expressions import RawSQL
 from django.db.models.functions import Coalesce, Now
 from django.test.utils import CaptureQueriesContext
 
+from django_raftsqlite.backend.functions import unicode
+from django_raftsqlite.backend.gateway import Gateway
+from django_raftsqlite.backend.postgresql.inverted import (
+    catalog,
+    commands,
+    keys,
+    maintenance,
+    narrowing,
+    pending_list,
+)
+from django_raftsqlite.backend.postgresql.inverted.declarations import is_served
 from django_raftsqlite.backups.restoring import from_file
 from django_raftsqlite.core.common.progress import Progress
 from django_raftsqlite.core.common.protocols import NEWEST
 from django_raftsqlite.core.exceptions import TransactionConflict
 from django_raftsqlite.core.sqlite.service_tables import INVERTED
-from django_raftsqlite.gateway import Gateway
 from django_raftsqlite.http.dumps import dump
-from django_raftsqlite.postgresql.functions import unicode
-from django_raftsqlite.postgresql.inverted import catalog, commands, keys, maintenance, narrowing, pending_list
-from django_raftsqlite.postgresql.inverted.declarations import is_served
 from tests.process.cluster import wait_until
 from tests.support.deadlines import scaled
 from tests.support.seeds import SOAK, choose_seed

@@ -23,7 +23,7 @@ from django.db.models import F, Q
 from django.db.models.functions import Now
 from django.test.utils import CaptureQueriesContext
 
-from django_raftsqlite.migrating.in_place import FILLED_ROWS
+from django_raftsqlite.backend.migrating.in_place import FILLED_ROWS
 
 from .databases import Databases, answer_of, as_default
 from .migrating import TRIGGER, WIDEN, applied, columns_now, in_state, sql, tables, text

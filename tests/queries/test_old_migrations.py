@@ -13,7 +13,7 @@ from django.db import migrations as ops
 from django.db.migrations.state import ProjectState
 from django.test.utils import CaptureQueriesContext
 
-from django_raftsqlite.configuration import find_problems
+from django_raftsqlite.backend.configuration import find_problems
 
 from .databases import Databases, as_default
 from .migrated_projects import STEPS, project
@@ -180,7 +180,7 @@ def test_a_wrong_list_is_a_problem_of_the_settings(tmp_path: Path, options: dict
 
 TRIAL = """
 from django.db import connection
-from django_raftsqlite.migrating.trial import try_migrations
+from django_raftsqlite.backend.migrating.trial import try_migrations
 trial = try_migrations()
 print(*(line for each in trial for line in each.lines()), sep="\\n")
 print(all(each.passed for each in trial), connection.vendor, connection.introspection.table_names(), sep="\\n")

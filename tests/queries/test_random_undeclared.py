@@ -18,7 +18,7 @@ from django.db.migrations.writer import OperationWriter
 from django.db.models import F, Q
 from django.db.models.functions import Abs
 
-from django_raftsqlite.migrating import in_place
+from django_raftsqlite.backend.migrating import in_place
 from tests.support.seeds import SOAK, choose_seed
 
 from .databases import Databases, as_default

@@ -13,7 +13,7 @@ from django.db.migrations.state import ProjectState
 from django.db.models import F
 from django.test.utils import CaptureQueriesContext
 
-from django_raftsqlite.migrating.in_place import FILLED_ROWS
+from django_raftsqlite.backend.migrating.in_place import FILLED_ROWS
 
 from .databases import Databases, as_default
 from .migrating import TRIGGER, WIDEN, applied, sql, tables, text

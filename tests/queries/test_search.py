@@ -18,9 +18,9 @@ from django.db.models import F, Func, OuterRef, Subquery, Value
 from django.db.models.functions import Cast, Round
 from django.test.utils import CaptureQueriesContext
 
+from django_raftsqlite.backend.functions.search import configurations, vectors
 from django_raftsqlite.checks import contrib
 from django_raftsqlite.core.sqlite.determinism import stemmer
-from django_raftsqlite.postgresql.functions.search import configurations, vectors
 from tests.support import search_comparison
 
 from .databases import answer_of, as_default

@@ -14,7 +14,7 @@ from django.db.models import F, Func, Max, OuterRef, Subquery, Value
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Coalesce
 
-from django_raftsqlite.postgresql.functions import everyday
+from django_raftsqlite.backend.functions import everyday
 from tests.support import setups
 
 from .databases import Databases, as_default, rolled_back, running_databases

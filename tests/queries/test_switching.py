@@ -17,8 +17,8 @@ from django.db.models.functions import Upper
 from django.db.utils import ConnectionHandler
 
 from django_raftsqlite import later
+from django_raftsqlite.backend.postgresql import stored_values, switching
 from django_raftsqlite.core.sqlite.service_tables import COMPANION
-from django_raftsqlite.postgresql import stored_values, switching
 from tests.support.projects import block, command
 from tests.support.seeds import SOAK, choose_seed
 

@@ -18,8 +18,8 @@ from django.db.models.expressions import RawSQL
 from django.db.models.functions import ExtractHour, Now, TruncDate, TruncHour
 from django.utils import timezone
 
-from django_raftsqlite.postgresql.expressions import zones
-from django_raftsqlite.postgresql.expressions.now import now_sql
+from django_raftsqlite.backend.postgresql.expressions import zones
+from django_raftsqlite.backend.postgresql.expressions.now import now_sql
 from tests.support.seeds import SOAK, choose_seed
 
 from .checked_projects import SWITCH, messages, site

@@ -13,9 +13,9 @@ from django.db import OperationalError, models
 from django.db.models import Exists, Func, OuterRef
 from django.db.utils import ConnectionHandler
 
+from django_raftsqlite.backend.gateway import Gateway
+from django_raftsqlite.backend.postgresql.probing import Trial
 from django_raftsqlite.core.node.registry import close_nodes
-from django_raftsqlite.gateway import Gateway
-from django_raftsqlite.postgresql.probing import Trial
 from tests.support import setups
 
 from .databases import as_default

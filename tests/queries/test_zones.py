@@ -10,7 +10,7 @@ from zoneinfo import ZoneInfo, available_timezones
 import apsw
 import pytest
 
-from django_raftsqlite.postgresql.expressions import zones
+from django_raftsqlite.backend.postgresql.expressions import zones
 from tests.support.seeds import choose_seed
 
 ODD = ["Europe/Berlin", "Australia/Sydney", "Africa/Casablanca", "Africa/Cairo", "America/Santiago", "Europe/Dublin"]

@@ -17,6 +17,7 @@ from unittest import mock
 import apsw
 import pysyncobj.syncobj as library
 
+from django_raftsqlite.backend.gateway import batches
 from django_raftsqlite.core.common import disks, files, interruptions, priority
 from django_raftsqlite.core.driver import activity
 from django_raftsqlite.core.driver.connection import Connection
@@ -34,7 +35,6 @@ from django_raftsqlite.core.sqlite import free_space
 from django_raftsqlite.core.sqlite.determinism import clock, connections
 from django_raftsqlite.core.sqlite.determinism import vfs as replay_vfs
 from django_raftsqlite.core.sqlite.file import copying, wal
-from django_raftsqlite.gateway import batches
 
 from . import disk
 from .clients import leave_to_the_dead
@@ -125,7 +125,7 @@ class Log(raft_log.RaftLog):
 def _modules() -> list[ModuleType]:
     package = "django_raftsqlite."
     outside = tuple(package + name for name in _OUTSIDE)
-    inside = ("dbapi", "core.driver", "core.node", "core.raft", "core.sqlite", "keys", "gateway.batches")
+    inside = ("dbapi", "core.driver", "core.node", "core.raft", "core.sqlite", "keys", "backend.gateway.batches")
     layers = tuple(package + name for name in inside)
     return [module for name, module in sorted(sys.modules.items()) if name.startswith(layers) and name not in outside]
 

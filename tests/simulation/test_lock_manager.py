@@ -6,6 +6,7 @@ from unittest import mock
 
 import pytest
 
+from django_raftsqlite.backend.gateway.retried_ids import RetriedIds
 from django_raftsqlite.core.driver.freshness import Freshness
 from django_raftsqlite.core.exceptions import IntegrityError, TransactionConflict
 from django_raftsqlite.core.node.cluster.leader_client import LeaderClient
@@ -13,7 +14,6 @@ from django_raftsqlite.core.node.rows import lock_table
 from django_raftsqlite.core.node.rows.lock_manager import LockManager
 from django_raftsqlite.core.sqlite import lock_modes
 from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE
-from django_raftsqlite.gateway.retried_ids import RetriedIds
 from tests.support.row_locks import ignored_locks
 
 from .scenario import for_lock_manager

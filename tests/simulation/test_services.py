@@ -7,8 +7,8 @@ from unittest import mock
 import pytest
 
 from django_raftsqlite import keys
+from django_raftsqlite.backend.gateway.batches import Sender
 from django_raftsqlite.core.node import host
-from django_raftsqlite.gateway.batches import Sender
 
 from .scenario import Fault, Scenario
 from .simulation import run

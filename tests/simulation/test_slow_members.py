@@ -7,9 +7,9 @@ from unittest import mock
 
 import pytest
 
+from django_raftsqlite.backend.gateway import locks
 from django_raftsqlite.core.exceptions import LockTimeout, Unavailable
 from django_raftsqlite.core.raft.member.replica import Replica
-from django_raftsqlite.gateway import locks
 
 from .primitives import Threads
 from .scripted import scripted

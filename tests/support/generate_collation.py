@@ -1,7 +1,7 @@
 """Write the frozen table of sort weights: ``python -m tests.support.generate_collation /usr/share/unicode``.
 
 The argument is a folder with version 15.0 of Unicode's default collation table (allkeys.txt) and of its character
-database, such as Debian's package unicode-data. ``postgresql/functions/collation.py`` describes the format.
+database, such as Debian's package unicode-data. ``backend/functions/collation.py`` describes the format.
 A released table must never change.
 """
 
@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from django_raftsqlite.postgresql.functions.collation import implicit_weight
+from django_raftsqlite.backend.functions.collation import implicit_weight
 
 from .generate_unicode import TARGET as OTHER_TABLES
 from .generate_unicode import properties

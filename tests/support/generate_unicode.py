@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from itertools import pairwise
 from pathlib import Path
 
-TARGET = Path(__file__).parents[2] / "django_raftsqlite/postgresql/functions/data/unicode.json"
+TARGET = Path(__file__).parents[2] / "django_raftsqlite/backend/functions/data/unicode.json"
 VERSION = 14.0
 """The Unicode version of glibc 2.35 and 2.36. Later characters count as unassigned."""
 ALPHABETIC_SINCE_15 = {0x0C04, 0x0F82, 0x0F83, 0x11080, 0x11081}

@@ -16,10 +16,10 @@ from typing import Any
 
 import apsw
 
+from django_raftsqlite.backend import functions
+from django_raftsqlite.backend.functions.search import QUERY_FUNCTIONS, queries
 from django_raftsqlite.core import exceptions
 from django_raftsqlite.core.sqlite.determinism.functions import FunctionRegistry
-from django_raftsqlite.postgresql import functions
-from django_raftsqlite.postgresql.functions.search import QUERY_FUNCTIONS, queries
 from tests.support.postgresql import running_postgresql
 
 Case = tuple[str, list[Any], str, list[Any]]

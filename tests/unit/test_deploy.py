@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import yaml
 
-from django_raftsqlite.configuration import configure
+from django_raftsqlite.backend.configuration import configure
 from django_raftsqlite.management.commands import raft
 from django_raftsqlite.management.serve.served import NODE_STOP_SECONDS
 from tests.support.deploy_files import DEPLOY, ROOT, command_of_image

@@ -18,8 +18,8 @@ import pytest
 from django.conf import settings
 from django.core.management.base import CommandError
 
-from django_raftsqlite.configuration import archive, given
-from django_raftsqlite.configuration.values import DEFAULTS
+from django_raftsqlite.backend.configuration import archive, given
+from django_raftsqlite.backend.configuration.values import DEFAULTS
 from django_raftsqlite.core.node.api import TLSFiles
 from django_raftsqlite.core.sqlite.sql import pragmas
 from django_raftsqlite.management.commands import raft, runcluster

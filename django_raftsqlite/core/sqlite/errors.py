@@ -149,7 +149,7 @@ def _converted(exc: Exception) -> StatementError:
 
 POSTGRESQL_PREFIXES = ("pg1_", "pg2_")
 """The beginnings of the names of the SQL functions that compute PostgreSQL's answers."""
-POSTGRESQL_MODULES = "django_raftsqlite.postgresql.functions."
+POSTGRESQL_MODULES = "django_raftsqlite.backend.functions."
 POSTGRESQL_CODES: dict[type[Error], int] = {
     error: apsw.SQLITE_ERROR | number << 8
     for number, error in enumerate((DataError, NotSupportedError, ProgrammingError), start=200)

@@ -10,13 +10,13 @@ from django.core.management.base import CommandError
 from django.db import Error
 from django.utils import timezone
 
+from ...backend.configuration.following import with_followers
 from ...backups.keeping import find_backups
 from ...backups.manifest import Manifest
 from ...backups.ownership import Owner, OwnerDescription
 from ...backups.places import Place
 from ...backups.restoring import is_empty
 from ...backups.taking import BackupFailed, take_backup
-from ...configuration.following import with_followers
 from ...locks import lock
 from ...signals import send_backup_finished
 from ...statistics import analyze

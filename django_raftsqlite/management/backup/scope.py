@@ -10,9 +10,9 @@ from typing import cast
 
 from django.core.management.base import CommandError
 
+from ...backend.configuration.purposes import only_caches
 from ...backups.manifest import SUFFIX
 from ...backups.places import Folder, Place
-from ...configuration.purposes import only_caches
 from ...core.common.encryption import KeyFile
 from ...core.node.log.archive_segments import ROOT
 from ...core.sqlite.file.recognition import explain_non_database

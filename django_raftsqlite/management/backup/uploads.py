@@ -9,8 +9,8 @@ from math import inf
 from django.core.management.base import CommandError
 from django.db import DEFAULT_DB_ALIAS, DatabaseError
 
+from ...backend.configuration.following import followed_by
 from ...backups.point_in_time import written
-from ...configuration.following import followed_by
 from ...core.common.wording import seconds
 from ...storage import GroupStorage
 from ...storage.history import History, group_storages, names_in_rows

@@ -14,13 +14,13 @@ from django.core.management.base import CommandError
 from django.core.management.commands.migrate import Command as DjangoCommand
 from django.db import DEFAULT_DB_ALIAS, Error, connections
 
+from ...backend.migrating.advice import advice_for, announcer
+from ...backend.migrating.skipping import skipped_in
+from ...backend.postgresql.marker import look_up, stored_compatibility
 from ...checks.migrations import before_migrating, of_tables
 from ...core.common.progress import Progress
 from ...core.common.wording import escape_unencodable
-from ...migrating.advice import advice_for, announcer
-from ...migrating.locking import WAIT_SECONDS, turn_of_command
-from ...migrating.skipping import skipped_in
-from ...postgresql.marker import look_up, stored_compatibility
+from ...ops.migration_lock import WAIT_SECONDS, turn_of_command
 from ..context import Context
 from ..planner import update_statistics
 
@@ -113,7 +113,7 @@ class Command(Overridden):
 
     def _finish(self, connection: Any, context: Context, *, verbose: bool) -> None:
         if connection.compatibility == "postgresql":
-            from ...postgresql.inverted.commands import finish_builds  # noqa: PLC0415 - only for this setting
+            from ...backend.postgresql.inverted.commands import finish_builds  # noqa: PLC0415 - only for this setting
 
             finish_builds(connection, Progress(context.write if verbose else None))
         try:

@@ -22,11 +22,11 @@ from django.utils.autoreload import get_child_arguments
 from django.utils.termcolors import colorize
 
 from ...assessing.sources import shown
-from ...configuration import configure
-from ...configuration.environment import MERGED, environment_variable, merge, read_environment
-from ...configuration.following import followed_by
-from ...configuration.purposes import holds_models
-from ...configuration.setups import with_setups
+from ...backend.configuration import configure
+from ...backend.configuration.environment import MERGED, environment_variable, merge, read_environment
+from ...backend.configuration.following import followed_by
+from ...backend.configuration.purposes import holds_models
+from ...backend.configuration.setups import with_setups
 from ...core.common.clock import monotonic
 from ...core.common.wording import escape_unencodable
 from ...core.exceptions import OperationalError

@@ -14,7 +14,7 @@ from pathlib import Path
 from django.core.management.base import CommandError
 from django.db import DEFAULT_DB_ALIAS
 
-from ...configuration.environment import environment_variable
+from ...backend.configuration.environment import environment_variable
 from ...core.common.addresses import parse_address, with_port
 from ..serve.served import CHECK_TIMEOUT_SECONDS, GRACE_SECONDS, NODE_STOP_SECONDS
 from .certificates import file_stem

@@ -17,8 +17,8 @@ from typing import Any
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
-from ...configuration.environment import command_of, merge, merge_environment
-from ...configuration.following import followed_by
+from ...backend.configuration.environment import command_of, merge, merge_environment
+from ...backend.configuration.following import followed_by
 from ...status import aliases
 
 VARIABLE = "RUNCLUSTER_NODE"

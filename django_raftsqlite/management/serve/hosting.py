@@ -11,8 +11,8 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError
 from django.db import connections
 
+from ...backend.configuration.following import followed_by
 from ...checks.settings import wrong_offset
-from ...configuration.following import followed_by
 from ...core.common.clock import monotonic
 from ...core.exceptions import OperationalError
 from ...core.node.api import NodeConfig

@@ -14,7 +14,7 @@ from django.core.management.base import CommandError
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from ...assessing.sources import shown
-from ...configuration.setups import POSTGRESQL_OPTIONS, postgresql_setup, sqlite_setup
+from ...backend.configuration.setups import POSTGRESQL_OPTIONS, postgresql_setup, sqlite_setup
 from ...status import aliases
 from ..arguments import Verbs, add_settings
 from ..context import Context
@@ -43,7 +43,7 @@ def add(verbs: Verbs) -> None:
 def run(context: Context) -> None:
     """Print the findings, what could not be seen, and the settings."""
     from ...assessing.assessment import Assessment  # noqa: PLC0415 - other verbs need none of it
-    from ...migrating.trial import try_migrations  # noqa: PLC0415
+    from ...backend.migrating.trial import try_migrations  # noqa: PLC0415
 
     more = [path for each in context.options["more"] for path in _paths(each)]
     # The trial comes first, since a migration may ask for the vendor when it is imported.

@@ -8,10 +8,10 @@ from typing import Any
 from django.core.management.base import CommandError
 from django.db import Error, connections
 
-from ...consistency import reads
-from ...postgresql.agreement import converting
-from ...postgresql.marker import SWITCHING, look_up, stored_setup
-from ...postgresql.plain_sqlite import SCHEMA, try_schema
+from ...backend.consistency import reads
+from ...backend.postgresql.agreement import converting
+from ...backend.postgresql.marker import SWITCHING, look_up, stored_setup
+from ...backend.postgresql.plain_sqlite import SCHEMA, try_schema
 from ..arguments import Verbs, add_database
 from ..backup.backups import progress_for
 from ..context import Context
@@ -30,8 +30,8 @@ def add(verbs: Verbs) -> None:
 
 def run(context: Context) -> None:
     """Rewrite the values, change the schema, and check both."""
-    from ...postgresql.inverted.commands import finish_builds  # noqa: PLC0415
-    from ...postgresql.switching import switch  # noqa: PLC0415 - other verbs need no translations
+    from ...backend.postgresql.inverted.commands import finish_builds  # noqa: PLC0415
+    from ...backend.postgresql.switching import switch  # noqa: PLC0415 - other verbs need no translations
 
     context.check_database()
     connection: Any = connections[context.alias]

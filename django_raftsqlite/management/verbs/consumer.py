@@ -5,9 +5,9 @@ from __future__ import annotations
 from django.core.management.base import CommandError
 from django.db import connections
 
+from ...backend.migrating.watches import EXISTS, POSITIONS
+from ...backend.postgresql.marker import look_up
 from ...core.common.protocols import COMPARING_WATCHES_SINCE
-from ...migrating.watches import EXISTS, POSITIONS
-from ...postgresql.marker import look_up
 from ..arguments import Verbs, add_database
 from ..context import Context, command_errors
 

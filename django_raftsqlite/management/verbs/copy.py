@@ -26,9 +26,10 @@ from django.core.management.base import CommandError
 from django.db import Error, connections
 from django.db.migrations.loader import MigrationLoader
 
+from ...backend.configuration.setups import with_setups
+from ...backend.gateway.connections import serializable
 from ...backups.restoring import RestoreFailed, catch_up, from_fetched
 from ...backups.taking import keep_reserve
-from ...configuration.setups import with_setups
 from ...copying.codecs import is_compatible
 from ...copying.copy import Copy
 from ...copying.differences import differences
@@ -36,7 +37,6 @@ from ...copying.engines import CopyFailed, Engine, Postgresql, Sqlite
 from ...copying.plan import Plan
 from ...core.sqlite.determinism.connections import open_reader, open_writer
 from ...core.sqlite.file.copying import copy_database
-from ...gateway.connections import serializable
 from ...status import aliases
 from ..arguments import Verbs, add_settings
 from ..backup.backups import Replacement, add_replacing, backup_errors, confirm, progress_for, replace_contents
@@ -82,7 +82,7 @@ def run(context: Context) -> None:
     for note in (each for each in copy.notes if each not in told):
         context.warn(note)
     if is_compatible(new):
-        from ...postgresql.inverted.commands import finish_builds  # noqa: PLC0415 - only for this setting
+        from ...backend.postgresql.inverted.commands import finish_builds  # noqa: PLC0415 - only for this setting
 
         with _own_connection(target.alias) as connection:
             if old.vendor == "sqlite" and not is_compatible(old):

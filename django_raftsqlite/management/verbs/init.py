@@ -21,8 +21,8 @@ from django.db import DEFAULT_DB_ALIAS
 from django.http.request import validate_host
 from django.urls import is_valid_path
 
-from ...configuration.following import with_followers
-from ...configuration.setups import with_setups
+from ...backend.configuration.following import with_followers
+from ...backend.configuration.setups import with_setups
 from ...core.common.addresses import with_port
 from ...core.common.wording import listed
 from ...status import aliases

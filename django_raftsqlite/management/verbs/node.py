@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import signal
 
-from ...configuration.following import with_followers
+from ...backend.configuration.following import with_followers
 from ..arguments import Verbs, add_database
 from ..context import Context
 from ..processes.service import StopSignals

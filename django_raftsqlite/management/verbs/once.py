@@ -18,11 +18,11 @@ from typing import NamedTuple
 from django.core.management.base import CommandError
 from django.db import connections
 
+from ...backend.gateway import ENTRY_TIME, OwnTable
+from ...backend.gateway.connections import serializable
 from ...core.common.clock import monotonic
 from ...core.common.wording import seconds
 from ...errors import CommitOutcomeUnknown, LeaseTimeout, LockLost, TransactionConflict, Unavailable
-from ...gateway import ENTRY_TIME, OwnTable
-from ...gateway.connections import serializable
 from ...jobs.only import PAUSE_SECONDS
 from ...locks import Held
 from ..arguments import Verbs, add_database

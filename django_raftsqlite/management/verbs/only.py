@@ -22,7 +22,7 @@ from typing import Any
 
 from django.core.management.base import CommandError
 
-from ...gateway import MAX_LEASE_MS, MAX_NAME_LENGTH, Gateway
+from ...backend.gateway import MAX_LEASE_MS, MAX_NAME_LENGTH, Gateway
 from ...jobs.only import PAUSE_SECONDS, CommandRunner
 from ...locks import SHORTEST_LEASE
 from ..arguments import Verbs, add_database

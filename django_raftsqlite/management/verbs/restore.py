@@ -11,6 +11,8 @@ from typing import Any
 from django.core.management.base import CommandError
 from django.db import connections
 
+from ...backend.postgresql.marker import SETUP
+from ...backend.postgresql.plain_sqlite import SCHEMA, Obstacles, try_schema
 from ...backups.exporting import check_target, export, latest_migrations
 from ...backups.point_in_time import NEWEST, Target
 from ...backups.restoring import restore_errors

@@ -16,6 +16,9 @@ from django.core.exceptions import ValidationError
 from django.core.management.base import CommandError
 from django.db import DatabaseError, connections, router, transaction
 
+from ...backend.gateway import gateway
+from ...backend.gateway.connections import serializable
+from ...backend.postgresql.marker import MARKER
 from ...backups.exporting import export
 from ...backups.lost_rows import LostRows
 from ...backups.migrations import migrations_between
@@ -26,9 +29,6 @@ from ...backups.taking import scratch_folder
 from ...core.sqlite.determinism.connections import open_for_inspection
 from ...core.sqlite.replay.restoring import read_counters
 from ...core.sqlite.tables import LAST_LOAD, load_number
-from ...gateway import gateway
-from ...gateway.connections import serializable
-from ...postgresql.marker import MARKER
 from ...storage import GroupStorage
 from ...storage.history import History, file_fields
 from ...storage.store import clean_name

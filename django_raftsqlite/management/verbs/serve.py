@@ -26,8 +26,8 @@ from django.core.management.base import CommandError
 from django.utils.autoreload import get_child_arguments
 from django.utils.module_loading import import_string
 
-from ...configuration.environment import FINGERPRINT, environment_variable, merge, read_environment
-from ...configuration.setups import with_setups
+from ...backend.configuration.environment import FINGERPRINT, environment_variable, merge, read_environment
+from ...backend.configuration.setups import with_setups
 from ...core.common.clock import monotonic
 from ...status import aliases
 from ..arguments import Verbs, add_format, add_settings

@@ -16,12 +16,12 @@ from django.db import Error, connections, router
 from django.db.models import Count, Q
 from django.utils import timezone
 
+from ...backend.configuration.following import with_followers
+from ...backend.migrating.watches import read_consumers
 from ...checks.compatibility import mismatches
-from ...configuration.following import with_followers
 from ...core.common.clock import monotonic
 from ...core.node.status_types import NodeStatus
 from ...jobs.worker import PREFIX
-from ...migrating.watches import read_consumers
 from ...status import Demands, Obstacle, aliases, awaits_founders, has_leader, obstacles
 from ...verdict import Finding, judge
 from ..arguments import Verbs, add_database, add_format
@@ -187,7 +187,7 @@ def _unattended(alias: str, status: NodeStatus) -> Iterator[Finding]:
     if status.get("ready"):
         yield from map(Finding, mismatches(alias))
     if getattr(connections[alias], "compatibility", None) == "postgresql" and status.get("ready"):
-        from ...postgresql.inverted.commands import findings  # noqa: PLC0415 - other aliases need none of it
+        from ...backend.postgresql.inverted.commands import findings  # noqa: PLC0415 - other aliases need none of it
 
         with suppress(Error):  # other findings name the node's troubles
             yield from map(Finding, findings(connections[alias]))

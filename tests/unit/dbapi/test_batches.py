@@ -15,6 +15,7 @@ import pytest
 from django.db.backends.sqlite3._functions import register as django_functions
 
 from django_raftsqlite import dbapi
+from django_raftsqlite.backend.gateway.batches import MOST_WAITING, Sender, sender
 from django_raftsqlite.core.exceptions import (
     CommitOutcomeUnknown,
     OperationalError,
@@ -24,7 +25,6 @@ from django_raftsqlite.core.exceptions import (
 )
 from django_raftsqlite.core.node.api import NodeConfig
 from django_raftsqlite.core.sqlite.entry import Result
-from django_raftsqlite.gateway.batches import MOST_WAITING, Sender, sender
 from tests.support.direct_node import DirectNode
 
 TABLES = """
@@ -280,7 +280,7 @@ def test_a_batch_answers_as_sqlite_does(batches: Sender, db: dbapi.Connection, s
 def test_after_an_outage_the_rest_of_a_batch_is_not_tried(batches: Sender, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each would wait for the group again, and all later batches of the process behind them."""
     run = Mock(side_effect=[Result(), CommitOutcomeUnknown("no answer"), Result()])
-    monkeypatch.setattr("django_raftsqlite.gateway.batches.run", run)
+    monkeypatch.setattr("django_raftsqlite.backend.gateway.batches.run", run)
     answers = batches.execute([("INSERT INTO t(a) SELECT 1", ())] * 3, atomic=False)
     assert [type(answer) for answer in answers] == [Result, CommitOutcomeUnknown, Unavailable]
 

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from django_raftsqlite import dbapi
+from django_raftsqlite.backend.gateway.locks import take
 from django_raftsqlite.core.exceptions import CommitOutcomeUnknown, LeaseTimeout, LockTimeout, Unavailable
 from django_raftsqlite.core.sqlite.replay import locks
 from django_raftsqlite.core.sqlite.replay.locks import LockRequest, read_claims
-from django_raftsqlite.gateway.locks import take
 from tests.support.direct_node import DirectNode
 from tests.support.nodes import eventually
 

@@ -11,7 +11,7 @@ import apsw
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.configuration.sql import register_django_functions
+from django_raftsqlite.backend.configuration.sql import register_django_functions
 from django_raftsqlite.core.exceptions import IntegrityError, NotSupportedError, OperationalError, TransactionConflict
 from tests.support.direct_node import DirectNode
 from tests.support.extensions import build

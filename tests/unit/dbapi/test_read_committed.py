@@ -10,6 +10,7 @@ import apsw
 import pytest
 
 from django_raftsqlite import metrics
+from django_raftsqlite.backend.gateway.batches import sender
 from django_raftsqlite.core.driver.locking.statements import LockingStatement
 from django_raftsqlite.core.driver.read_committed import transaction, under_lease
 from django_raftsqlite.core.driver.serializable import Phase
@@ -31,7 +32,6 @@ from django_raftsqlite.core.sqlite.file.copying import Layout
 from django_raftsqlite.core.sqlite.replay.restoring import prepare
 from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
 from django_raftsqlite.core.sqlite.sql.selects import locking_options
-from django_raftsqlite.gateway.batches import sender
 from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
 from tests.support.row_locks import ask_manager, ignored_locks, waiters

@@ -12,8 +12,8 @@ from django_raftsqlite.assessing.comparisons import Guards, Unused, changed_comp
 from django_raftsqlite.assessing.dialect import Dialect
 from django_raftsqlite.assessing.raw_sql import fallbacks, raw_sql
 from django_raftsqlite.assessing.sources import Source
-from django_raftsqlite.configuration.setups import postgresql_setup, sqlite_setup
-from django_raftsqlite.configuration.sql import register_django_functions
+from django_raftsqlite.backend.configuration.setups import postgresql_setup, sqlite_setup
+from django_raftsqlite.backend.configuration.sql import register_django_functions
 from tests.support.pages import setups
 from tests.support.sites import Site
 

@@ -19,7 +19,7 @@ from ledger.models import Account, Event
 from ledger.services import transfer
 
 from django_raftsqlite import reads
-from django_raftsqlite.configuration import configure
+from django_raftsqlite.backend.configuration import configure
 from django_raftsqlite.core.node.process import ProcessNode
 from django_raftsqlite.core.node.registry import open_node
 from tests.support.deadlines import scaled

@@ -32,8 +32,8 @@ from shop.models import Order, OrderLine, Product
 
 import django_raftsqlite
 from django_raftsqlite import CommitOutcomeUnknown, LeaseTimeout, TransactionConflict, Unavailable, reads
+from django_raftsqlite.backend.configuration import configure
 from django_raftsqlite.base import DatabaseWrapper
-from django_raftsqlite.configuration import configure
 from django_raftsqlite.core import exceptions as driver
 from django_raftsqlite.core.node.registry import open_node
 from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE

@@ -13,12 +13,12 @@ from django.test import SimpleTestCase, TestCase
 from ledger.models import Account, Event
 
 from django_raftsqlite import CommitOutcomeUnknown, Unavailable, batches, later, reads, retry
-from django_raftsqlite.consistency import UserSession
+from django_raftsqlite.backend.consistency import UserSession
+from django_raftsqlite.backend.gateway import batches as queue
+from django_raftsqlite.backend.gateway import gateway
 from django_raftsqlite.core import exceptions as driver
 from django_raftsqlite.core.node.process import ProcessNode
 from django_raftsqlite.core.sqlite.sql.direct_writes import KnownSchema
-from django_raftsqlite.gateway import batches as queue
-from django_raftsqlite.gateway import gateway
 from django_raftsqlite.status import node_figures, node_of
 from tests.support.django_tests import run_as_test
 
@@ -258,7 +258,7 @@ def test_what_finds_no_room_is_reported(monkeypatch: pytest.MonkeyPatch) -> None
         assert not patient
         raise driver.Unavailable("too many", "too slow")
 
-    monkeypatch.setattr("django_raftsqlite.gateway.batches.Sender.send", send)
+    monkeypatch.setattr("django_raftsqlite.backend.gateway.batches.Sender.send", send)
     batches.send([(INSERT, ["a", 1])], failed=told.append)
     assert [type(error) for error in told] == [Unavailable]
 

@@ -27,15 +27,15 @@ from django.test import SimpleTestCase, override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
 
 from django_raftsqlite import errors, reads
+from django_raftsqlite.backend.configuration import TEST, configure
+from django_raftsqlite.backend.gateway import batches
 from django_raftsqlite.cache import GroupCache, backend, process, registry
 from django_raftsqlite.cache.options import MAX_VALUE_BYTES
 from django_raftsqlite.cache.sessions import SESSIONS
 from django_raftsqlite.cache.statements import SET, TABLE
-from django_raftsqlite.configuration import TEST, configure
 from django_raftsqlite.core.exceptions import CommitOutcomeUnknown, Unavailable
 from django_raftsqlite.core.node.process import ProcessNode
 from django_raftsqlite.core.node.registry import close_node, open_node
-from django_raftsqlite.gateway import batches
 from tests.support.forks import in_child
 from tests.support.nodes import eventually, read, write
 
@@ -476,7 +476,7 @@ def test_a_test_that_freezes_or_moves_the_time_sees_what_locmem_would_show(
     monkeypatch.setitem(connections.settings["cache"], TEST, test_database)
     monkeypatch.setattr(registry._caches, "opened", {})
     monkeypatch.setattr(registry, "in_tests", lambda: True)
-    monkeypatch.setattr("django_raftsqlite.gateway.access.in_tests", lambda: True)
+    monkeypatch.setattr("django_raftsqlite.backend.gateway.access.in_tests", lambda: True)
     try:
         assert story(cache) == story(LocMemCache(cache.key_prefix, {}))
     finally:

@@ -27,14 +27,14 @@ from django.test import Client, override_settings
 from django.urls import path
 
 from django_raftsqlite import errors
+from django_raftsqlite.backend.configuration import TEST, configure
+from django_raftsqlite.backend.gateway import Freshness, Gateway
+from django_raftsqlite.backend.gateway.batches import Sender
 from django_raftsqlite.cache.process import ProcessCache
 from django_raftsqlite.cache.statements import SET
 from django_raftsqlite.cache.store import NodeStore
-from django_raftsqlite.configuration import TEST, configure
 from django_raftsqlite.core import exceptions
 from django_raftsqlite.core.node.registry import close_node, open_node
-from django_raftsqlite.gateway import Freshness, Gateway
-from django_raftsqlite.gateway.batches import Sender
 from django_raftsqlite.validation import check_settings
 from tests.support.nodes import eventually, read
 from tests.support.ports import free_ports

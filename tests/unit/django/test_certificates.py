@@ -18,8 +18,8 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError, call_command
 from django.db import connections
 
+from django_raftsqlite.backend.configuration import configure
 from django_raftsqlite.checks import certificates as certificate_checks
-from django_raftsqlite.configuration import configure
 from django_raftsqlite.core.raft.config import RaftConfig
 from django_raftsqlite.management.init import certificates
 from django_raftsqlite.validation import check_alias, check_deployment

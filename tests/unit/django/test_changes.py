@@ -25,12 +25,12 @@ from django.db.transaction import TransactionManagementError
 from shop.models import Product
 
 from django_raftsqlite import changes
+from django_raftsqlite.backend.gateway import gateway
+from django_raftsqlite.backend.migrating import watches
 from django_raftsqlite.changes import Unwatch, Watch, follow
 from django_raftsqlite.core.sqlite.determinism.connections import open_writer
 from django_raftsqlite.core.sqlite.replay.inserts import Inserts
-from django_raftsqlite.gateway import gateway
 from django_raftsqlite.metrics import exposition
-from django_raftsqlite.migrating import watches
 from tests.support import random_migrations as generated
 from tests.support.http_client import Client, open_api
 from tests.support.migrations import begin, migrate, sql

@@ -21,12 +21,12 @@ from django.test import override_settings
 from ledger.models import Account
 
 from django_raftsqlite import batches
+from django_raftsqlite.backend.gateway import Gateway, gateway
+from django_raftsqlite.backend.gateway import batches as queues
+from django_raftsqlite.backend.gateway.relay import Relay
 from django_raftsqlite.channels import GroupLayer, outbox
 from django_raftsqlite.channels.inbox import Inbox
 from django_raftsqlite.core.exceptions import Unavailable
-from django_raftsqlite.gateway import Gateway, gateway
-from django_raftsqlite.gateway import batches as queues
-from django_raftsqlite.gateway.relay import Relay
 from tests.support.deadlines import scaled
 
 ROOT = Path(__file__).parents[3]
@@ -110,7 +110,7 @@ async def test_a_burst_reaches_a_consumer_that_reads_whole_and_in_order() -> Non
 
 @in_a_loop
 async def test_gathered_sends_wait_for_room_keep_their_order_and_need_no_default_executor(monkeypatch) -> None:
-    monkeypatch.setattr("django_raftsqlite.gateway.batches.MOST_WAITING", 5)
+    monkeypatch.setattr("django_raftsqlite.backend.gateway.batches.MOST_WAITING", 5)
     loop, release = asyncio.get_running_loop(), threading.Event()
     loop.set_default_executor(ThreadPoolExecutor(1))
     busy = loop.run_in_executor(None, release.wait, scaled(30))

@@ -14,9 +14,9 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.test import override_settings
 
+from django_raftsqlite.backend.configuration import configure
 from django_raftsqlite.checks import node as node_checks
 from django_raftsqlite.checks import settings as settings_checks
-from django_raftsqlite.configuration import configure
 from django_raftsqlite.core.common import disks
 from django_raftsqlite.core.sqlite import free_space
 from django_raftsqlite.validation import check_alias, check_deployment, check_group, check_settings

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.configuration import configure
-from django_raftsqlite.configuration.environment import merge
+from django_raftsqlite.backend.configuration import configure
+from django_raftsqlite.backend.configuration.environment import merge
 from django_raftsqlite.management.local.cluster import ClusterError, PlannedNode, plan_cluster, require_free_ports
 from tests.support.ports import free_ports
 

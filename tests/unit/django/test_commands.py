@@ -21,7 +21,7 @@ from django.core.management import CommandError, call_command, execute_from_comm
 from django.db import OperationalError, connections, transaction
 
 from django_raftsqlite import __version__, retry
-from django_raftsqlite.client import DatabaseClient
+from django_raftsqlite.backend.client import DatabaseClient
 from django_raftsqlite.core.exceptions import Unavailable
 from django_raftsqlite.management import context
 from django_raftsqlite.management.commands import runcluster

@@ -12,11 +12,11 @@ import pytest
 from django.core.exceptions import ImproperlyConfigured
 from django.test import override_settings
 
+from django_raftsqlite.backend.configuration import TEST, configure, find_problems
+from django_raftsqlite.backend.configuration.environment import environment_variable, merge_environment
+from django_raftsqlite.backend.configuration.members import LOCALHOST
+from django_raftsqlite.backend.configuration.sql import register_django_functions
 from django_raftsqlite.backups.places import OpenStorage
-from django_raftsqlite.configuration import TEST, configure, find_problems
-from django_raftsqlite.configuration.environment import environment_variable, merge_environment
-from django_raftsqlite.configuration.members import LOCALHOST
-from django_raftsqlite.configuration.sql import register_django_functions
 from django_raftsqlite.core.driver.freshness import Freshness
 from django_raftsqlite.core.node.api import ArchiveConfig, NodeConfig, TLSFiles
 from django_raftsqlite.core.node.start.startup import raft_config

@@ -18,10 +18,10 @@ from django.utils.decorators import method_decorator
 from django.views import View
 
 from django_raftsqlite import reads
-from django_raftsqlite.consistency import AliasUsage, UserSession
+from django_raftsqlite.backend.consistency import AliasUsage, UserSession
+from django_raftsqlite.backend.tokens import encode
 from django_raftsqlite.core.driver.freshness import Freshness, Level, SeenState
 from django_raftsqlite.core.node.api import NodeConfig
-from django_raftsqlite.tokens import encode
 
 LINEAGE = bytes(range(16))
 
@@ -29,7 +29,7 @@ LINEAGE = bytes(range(16))
 @pytest.fixture(autouse=True)
 def _aliases(monkeypatch: Any) -> None:
     """Only the names of the aliases matter here."""
-    monkeypatch.setattr("django_raftsqlite.consistency._require_alias", _require)
+    monkeypatch.setattr("django_raftsqlite.backend.consistency._require_alias", _require)
 
 
 def _require(alias: str) -> None:

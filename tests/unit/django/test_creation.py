@@ -17,9 +17,9 @@ from django.db.utils import ConnectionHandler
 from django.test.utils import setup_databases, teardown_databases
 from ledger.models import Event
 
-from django_raftsqlite import creation as module
+from django_raftsqlite.backend import creation as module
+from django_raftsqlite.backend.configuration import TEST, configure
 from django_raftsqlite.base import DatabaseWrapper
-from django_raftsqlite.configuration import TEST, configure
 from tests.support.sites import Site
 
 pytestmark = pytest.mark.slow

@@ -18,11 +18,11 @@ import pytest
 from django.db import connection
 
 from django_raftsqlite import batches, notices
+from django_raftsqlite.backend.gateway import gateway, locks
 from django_raftsqlite.cache import GroupCache
 from django_raftsqlite.cache import lock as cache_lock
 from django_raftsqlite.channels import GroupLayer
 from django_raftsqlite.core.exceptions import LockTimeout
-from django_raftsqlite.gateway import gateway, locks
 from django_raftsqlite.jobs import pacing, worker
 from django_raftsqlite.notices import listen, notify
 from tests.support.deadlines import scaled

@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from django_raftsqlite.configuration import deployed, find_problems
+from django_raftsqlite.backend.configuration import deployed, find_problems
 
 
 @pytest.fixture

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from django.core.exceptions import ImproperlyConfigured
 
+from django_raftsqlite.backend.configuration import configure, discovery, find_problems
+from django_raftsqlite.backend.configuration.discovery import Addresses, Discovery, LookupFailed, Services
 from django_raftsqlite.checks.settings import of_alias
-from django_raftsqlite.configuration import configure, discovery, find_problems
-from django_raftsqlite.configuration.discovery import Addresses, Discovery, LookupFailed, Services
 from django_raftsqlite.core.node.cluster.member_lookup import weigh
 from tests.support.nameserver import NameServer
 

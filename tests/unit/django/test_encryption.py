@@ -11,10 +11,10 @@ import sys
 import pytest
 from django.core.exceptions import ImproperlyConfigured
 
+from django_raftsqlite.backend.configuration import configure
 from django_raftsqlite.backups.archived_log import Log, plain_segments, unopened
 from django_raftsqlite.backups.ownership import Owner
 from django_raftsqlite.backups.places import Folder
-from django_raftsqlite.configuration import configure
 from django_raftsqlite.core.common.encryption import KeyFile, UnusableKey, new_key
 from django_raftsqlite.core.node.log.archive_keys import mark_key
 from django_raftsqlite.core.node.log.archive_segments import encode_segment

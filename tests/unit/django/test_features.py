@@ -11,7 +11,7 @@ import pytest
 from django.db import OperationalError, connection
 from django.db.backends.sqlite3.features import DatabaseFeatures as SQLiteDatabaseFeatures
 
-from django_raftsqlite.features import DatabaseFeatures
+from django_raftsqlite.backend.features import DatabaseFeatures
 
 FLAGS = """
 import json, sqlite3, sys

@@ -10,10 +10,10 @@ from django.core.files.base import ContentFile
 from django.db import connections
 from django.test import override_settings
 
+from django_raftsqlite.backend.configuration import configure
+from django_raftsqlite.backend.configuration.following import initial_members_of, with_followers
 from django_raftsqlite.cache import GroupCache
 from django_raftsqlite.checks.settings import wrong_offset
-from django_raftsqlite.configuration import configure
-from django_raftsqlite.configuration.following import initial_members_of, with_followers
 from django_raftsqlite.core.node.registry import close_node
 from django_raftsqlite.storage import GroupStorage
 from django_raftsqlite.verdict import judge

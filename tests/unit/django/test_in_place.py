@@ -10,7 +10,7 @@ from django.db.models import Q
 from django.db.models.functions import Now
 from django.test.utils import CaptureQueriesContext
 
-from django_raftsqlite.migrating.in_place import FILLED_ROWS
+from django_raftsqlite.backend.migrating.in_place import FILLED_ROWS
 from tests.support.migrations import begin, migrate, sql
 
 pytestmark = pytest.mark.setups("postgresql", "sqlite")

@@ -20,7 +20,7 @@ from django.db import connection, transaction
 from ledger.models import Account, Event
 
 from django_raftsqlite import TransactionConflict
-from django_raftsqlite.configuration import configure
+from django_raftsqlite.backend.configuration import configure
 from django_raftsqlite.core.node.process import ProcessNode
 from django_raftsqlite.core.node.registry import open_node
 from django_raftsqlite.core.sqlite.dry_run.views import View

@@ -11,10 +11,10 @@ from django.db import connection, transaction
 from ledger.models import Account
 
 from django_raftsqlite import TransactionConflict, notices, reads
-from django_raftsqlite.configuration import configure
+from django_raftsqlite.backend.configuration import configure
+from django_raftsqlite.backend.gateway.connections import serializable
 from django_raftsqlite.core import exceptions
 from django_raftsqlite.core.node.api import LeaseLost
-from django_raftsqlite.gateway.connections import serializable
 from django_raftsqlite.keys import Namespace
 from tests.support.nodes import eventually
 from tests.support.row_locks import ask_manager, prefer_the_lease

@@ -35,11 +35,11 @@ from ledger.models import Event
 
 from django_raftsqlite import batches, later
 from django_raftsqlite import locks as module
+from django_raftsqlite.backend.gateway import gateway
+from django_raftsqlite.backend.gateway import locks as driver
+from django_raftsqlite.backend.gateway.connections import runs_first
 from django_raftsqlite.core.sqlite.replay import locks as applied
 from django_raftsqlite.errors import LockLost, LockTimeout
-from django_raftsqlite.gateway import gateway
-from django_raftsqlite.gateway import locks as driver
-from django_raftsqlite.gateway.connections import runs_first
 from django_raftsqlite.locks import lock
 from django_raftsqlite.management.commands import raft
 from tests.support.nodes import eventually

@@ -26,8 +26,8 @@ from django.db.models.sql.compiler import SQLCompiler
 from django.db.utils import ConnectionHandler, ProgrammingError
 from django.test.utils import isolate_apps
 
+from django_raftsqlite.backend.lossless import stored
 from django_raftsqlite.checks import plain_schemas
-from django_raftsqlite.lossless import stored
 
 pytestmark = pytest.mark.setups("sqlite")
 

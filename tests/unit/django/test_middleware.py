@@ -16,12 +16,12 @@ from django.urls import path
 from ledger.models import Event
 
 from django_raftsqlite import Unavailable, later, reads, session_token
-from django_raftsqlite.consistency import user_session
+from django_raftsqlite.backend.consistency import user_session
+from django_raftsqlite.backend.tokens import decode, encode
 from django_raftsqlite.core import exceptions
 from django_raftsqlite.core.driver.freshness import SeenState
 from django_raftsqlite.core.node.process import ProcessNode
 from django_raftsqlite.middleware import SessionConsistencyMiddleware
-from django_raftsqlite.tokens import decode, encode
 
 COOKIE, HEADER = SessionConsistencyMiddleware.cookie_name, SessionConsistencyMiddleware.header_name
 LINEAGE = bytes(16)

@@ -22,7 +22,7 @@ from django_raftsqlite.core.node.process import ProcessNode
 from django_raftsqlite.errors import LockLost, LockTimeout
 from django_raftsqlite.locks import lock
 from django_raftsqlite.management.commands import migrate
-from django_raftsqlite.migrating import locking
+from django_raftsqlite.ops import migration_lock as locking
 
 
 @pytest.fixture(autouse=True)

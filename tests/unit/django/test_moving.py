@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from django.db.utils import ConnectionHandler
 
-from django_raftsqlite.configuration import configure
+from django_raftsqlite.backend.configuration import configure
 from tests.support.pages import setups
 from tests.support.sites import Site
 

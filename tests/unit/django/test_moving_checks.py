@@ -12,9 +12,9 @@ from django.db.utils import ConnectionHandler
 from django.test import override_settings
 
 from django_raftsqlite.assessing import sources
+from django_raftsqlite.backend.configuration import configure
+from django_raftsqlite.backend.configuration.setups import postgresql_setup, sqlite_setup
 from django_raftsqlite.checks import contrib, moving
-from django_raftsqlite.configuration import configure
-from django_raftsqlite.configuration.setups import postgresql_setup, sqlite_setup
 
 POSTGRESQL = "django.db.backends.postgresql"
 SQLITE = "django.db.backends.sqlite3"

@@ -14,8 +14,8 @@ import pytest
 from django.core.management import CommandError, call_command
 from django.db import connection
 
+from django_raftsqlite.backend.gateway import gateway, locks
 from django_raftsqlite.core.exceptions import OperationalError
-from django_raftsqlite.gateway import gateway, locks
 from django_raftsqlite.jobs import only
 from django_raftsqlite.jobs.leased import FORWARDED
 from django_raftsqlite.management.verbs import once
@@ -191,7 +191,7 @@ def test_a_lock_that_was_granted_late_is_renewed_before_the_command_starts(
 ) -> None:
     """The request waited behind a long transaction, and a lease counts from when its request was sent."""
     monkeypatch.setattr(
-        "django_raftsqlite.gateway.locks.Held",
+        "django_raftsqlite.backend.gateway.locks.Held",
         lambda node, wish, token, sent: only.Held(node, wish, token, sent - 60),
     )
     assert run("only", "slow", "--", "sh", "-c", "exit 7")[0] == 7

@@ -30,9 +30,9 @@ from ledger.models import Account, Event
 from shop.models import Order, Product
 
 from django_raftsqlite import batches, later, node_status, reads, retry, session_token
-from django_raftsqlite.configuration import TEST, configure, find_problems, following
-from django_raftsqlite.configuration.environment import merge
-from django_raftsqlite.configuration.setups import postgresql_setup, sqlite_setup
+from django_raftsqlite.backend.configuration import TEST, configure, find_problems, following
+from django_raftsqlite.backend.configuration.environment import merge
+from django_raftsqlite.backend.configuration.setups import postgresql_setup, sqlite_setup
 from django_raftsqlite.core.node.registry import close_node, open_node
 from django_raftsqlite.keys import Namespace
 from django_raftsqlite.locks import lock

@@ -7,9 +7,9 @@ from contextlib import closing
 import apsw
 import pytest
 
-from django_raftsqlite.configuration.sql import register_django_functions
+from django_raftsqlite.backend.configuration.sql import register_django_functions
+from django_raftsqlite.backend.postgresql.plain_sqlite import SCHEMA, Obstacles, try_schema
 from django_raftsqlite.core.sqlite.determinism.functions import register
-from django_raftsqlite.postgresql.plain_sqlite import SCHEMA, Obstacles, try_schema
 
 CALL = "split_part(a, '@', 2)"
 TABLE = "CREATE TABLE t (a, b);"

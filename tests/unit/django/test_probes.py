@@ -16,9 +16,9 @@ from django.utils.functional import SimpleLazyObject
 
 from django_raftsqlite import status as readiness
 from django_raftsqlite import views
+from django_raftsqlite.backend.web.access import may_look
 from django_raftsqlite.core.exceptions import Unavailable
 from django_raftsqlite.status import Demands, node_status, why_not_ready
-from django_raftsqlite.web.access import may_look
 
 TOKEN = "a token for the tests"
 NOBODY = AnonymousUser()

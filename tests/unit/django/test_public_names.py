@@ -19,13 +19,13 @@ from typing import TypeVar
 import pytest
 
 from django_raftsqlite import metrics, urls
+from django_raftsqlite.backend.configuration.environment import environment_variable
+from django_raftsqlite.backend.configuration.given import OPTIONS
+from django_raftsqlite.backend.web import access
 from django_raftsqlite.cache import options as cache
-from django_raftsqlite.configuration.environment import environment_variable
-from django_raftsqlite.configuration.given import OPTIONS
 from django_raftsqlite.http.api import ROUTES
 from django_raftsqlite.management.commands import raft, runcluster
 from django_raftsqlite.signals import SIGNALS, send_backup_finished
-from django_raftsqlite.web import access
 
 ROOT = Path(__file__).parents[3]
 

@@ -7,8 +7,8 @@ from django.db import connection, connections, migrations, models
 from django.db.backends.sqlite3.base import DatabaseWrapper as BuiltIn
 from django.db.migrations.state import ProjectState
 
-from django_raftsqlite.migrating.comparing.history import History
-from django_raftsqlite.migrating.comparing.tables import Comparison
+from django_raftsqlite.backend.migrating.comparing.history import History
+from django_raftsqlite.backend.migrating.comparing.tables import Comparison
 from tests.django_suite.schema_picture import Rebuilds, picture
 from tests.support.random_migrations import HISTORIES, NAMES, Generator, drop_tables, refusals, run, sql
 from tests.support.seeds import choose_seed

@@ -7,7 +7,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import NotSupportedError, connection
 
 from django_raftsqlite import dbapi, reads
-from django_raftsqlite.configuration import configure
+from django_raftsqlite.backend.configuration import configure
 from django_raftsqlite.locks import lock
 
 

@@ -15,12 +15,13 @@ from unittest import mock
 import pytest
 
 from django_raftsqlite import notices
+from django_raftsqlite.backend.gateway import gateway
+from django_raftsqlite.backend.gateway.relay import Relay
+from django_raftsqlite.backend.web import serving
 from django_raftsqlite.channels import GroupLayer
 from django_raftsqlite.channels.inbox import Inbox
 from django_raftsqlite.core.common.clock import monotonic
 from django_raftsqlite.core.common.logs import LogQueue
-from django_raftsqlite.gateway import gateway
-from django_raftsqlite.gateway.relay import Relay
 from django_raftsqlite.http import addresses
 from django_raftsqlite.jobs import signals
 from django_raftsqlite.locks import lock
@@ -28,7 +29,6 @@ from django_raftsqlite.management import guard
 from django_raftsqlite.management.local.supervisor import Report, Supervisor
 from django_raftsqlite.management.processes.child import Program
 from django_raftsqlite.status import node_of
-from django_raftsqlite.web import serving
 from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
 from tests.support.shortages import fails_once, without_threads

@@ -10,11 +10,11 @@ import pytest
 from django.core import mail
 from django.db import connections
 
-from django_raftsqlite.configuration import TEST
+from django_raftsqlite.backend.configuration import TEST
+from django_raftsqlite.backend.web import serving
 from django_raftsqlite.core.exceptions import OperationalError
 from django_raftsqlite.core.node.api import NodeConfig
 from django_raftsqlite.core.node.registry import close_node
-from django_raftsqlite.web import serving
 
 GROUP = {"peers": ["127.0.0.1:7101", "127.0.0.1:7102"], "node": "127.0.0.1:7101", "secret": "0123456789abcdef"}
 

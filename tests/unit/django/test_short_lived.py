@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.configuration import TEST, configure
-from django_raftsqlite.configuration.environment import FINGERPRINT, is_hosting_command, is_short_lived
+from django_raftsqlite.backend.configuration import TEST, configure
+from django_raftsqlite.backend.configuration.environment import FINGERPRINT, is_hosting_command, is_short_lived
 
 PEERS = ["127.0.0.1:7101", "127.0.0.1:7102"]
 

@@ -9,7 +9,7 @@ import pytest
 from django.core.management import CommandError, call_command
 from django.db import OperationalError, connection, transaction
 
-from django_raftsqlite.gateway import gateway
+from django_raftsqlite.backend.gateway import gateway
 from django_raftsqlite.management import planner
 from django_raftsqlite.statistics import analyze
 

@@ -28,10 +28,10 @@ from django.test.utils import setup_test_environment, teardown_test_environment
 from django.urls import path
 
 from django_raftsqlite import Unavailable, reads
-from django_raftsqlite.configuration import TEST, configure
+from django_raftsqlite.backend.configuration import TEST, configure
+from django_raftsqlite.backend.gateway import Gateway, gateway
 from django_raftsqlite.core import exceptions
 from django_raftsqlite.core.node.registry import close_node, open_node
-from django_raftsqlite.gateway import Gateway, gateway
 from django_raftsqlite.storage import FileChanged, FileTooLarge, GroupStorage, NoRoom, respond, serve, validate_size
 from django_raftsqlite.storage import database as databases
 from django_raftsqlite.storage.history import History

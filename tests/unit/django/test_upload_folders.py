@@ -5,9 +5,9 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.files.storage import default_storage
 from django.test import override_settings
 
+from django_raftsqlite.backend.web import shared_folders
 from django_raftsqlite.core.common import disks
 from django_raftsqlite.core.node.start import members_file
-from django_raftsqlite.web import shared_folders
 
 
 @pytest.fixture(autouse=True)

@@ -13,7 +13,7 @@ from django.core import checks
 from django.db import connection, connections
 
 from django_raftsqlite import validation
-from django_raftsqlite.configuration import configure, find_problems
+from django_raftsqlite.backend.configuration import configure, find_problems
 from django_raftsqlite.core.node.start import members_file as roster
 from django_raftsqlite.core.raft.members import Members
 from django_raftsqlite.validation import check_alias, check_settings

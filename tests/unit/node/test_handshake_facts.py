@@ -8,7 +8,7 @@ from pathlib import Path
 import django
 import pytest
 
-from django_raftsqlite.configuration.sql import register_django_functions
+from django_raftsqlite.backend.configuration.sql import register_django_functions
 from django_raftsqlite.core.node.start import facts
 from django_raftsqlite.core.node.start.facts import handshake_facts
 from django_raftsqlite.core.raft.net.handshake import MAX_FACT_LENGTH, Identity

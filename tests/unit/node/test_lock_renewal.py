@@ -11,7 +11,7 @@ pytestmark = pytest.mark.slow
 HOLDER = """
 import os, pickle, signal, sys
 from types import SimpleNamespace
-from django_raftsqlite.gateway.keeper import Keeper
+from django_raftsqlite.backend.gateway.keeper import Keeper
 
 def die(*_):
     os.kill(os.getpid(), signal.SIGKILL)

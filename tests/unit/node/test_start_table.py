@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.configuration.following import FirstGroup
+from django_raftsqlite.backend.configuration.following import FirstGroup
 from django_raftsqlite.core.exceptions import OperationalError
 from django_raftsqlite.core.node.api import NodeConfig
 from django_raftsqlite.core.node.start.gate import check_before_folder

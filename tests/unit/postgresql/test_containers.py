@@ -10,10 +10,10 @@ from typing import Any
 import apsw
 import pytest
 
+from django_raftsqlite.backend import functions
+from django_raftsqlite.backend.functions import arrays, json
 from django_raftsqlite.core.exceptions import DataError
 from django_raftsqlite.core.sqlite.determinism.functions import FunctionRegistry
-from django_raftsqlite.postgresql import functions
-from django_raftsqlite.postgresql.functions import arrays, json
 
 ANSWERS: list[tuple[str, Any]] = [
     (

@@ -13,8 +13,8 @@ import django_raftsqlite
 
 PROGRAM = """
 import pathlib, shutil
-from django_raftsqlite.configuration.sql import register_django_functions
-from django_raftsqlite.postgresql.functions import unicode
+from django_raftsqlite.backend.configuration.sql import register_django_functions
+from django_raftsqlite.backend.functions import unicode
 from django_raftsqlite.core.sqlite.determinism.connections import open_writer
 assert pathlib.Path(unicode.__file__).is_relative_to(pathlib.Path.cwd())
 connection = open_writer(pathlib.Path("db"), [register_django_functions], applies=True)

@@ -8,10 +8,10 @@ from pathlib import Path
 import apsw
 import pytest
 
+from django_raftsqlite.backend import functions
+from django_raftsqlite.backend.functions import arrays, collation, everyday, numbers, search, trigrams, unaccent
 from django_raftsqlite.core.sqlite.determinism.capabilities import c_functions_of_statement
 from django_raftsqlite.core.sqlite.determinism.functions import FunctionRegistry
-from django_raftsqlite.postgresql import functions
-from django_raftsqlite.postgresql.functions import arrays, collation, everyday, numbers, search, trigrams, unaccent
 
 with (Path(__file__).parents[2] / "fixtures" / "function_answers.jsonl").open(encoding="utf-8") as lines:
     FROZEN = [json.loads(line) for line in lines]

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from django_raftsqlite.postgresql.functions import quick_regex, regex
+from django_raftsqlite.backend.functions import quick_regex, regex
 from tests.support.search_comparison import local_connection, our_answer
 from tests.support.seeds import choose_seed
 

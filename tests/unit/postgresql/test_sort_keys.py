@@ -5,8 +5,8 @@ import random
 
 import pytest
 
-from django_raftsqlite.postgresql.functions import collation
-from django_raftsqlite.postgresql.functions.unicode import read_data
+from django_raftsqlite.backend.functions import collation
+from django_raftsqlite.backend.functions.unicode import read_data
 
 CHARACTERS = [chr(point) for point in (*range(0x3000), *range(0x3000, 0x110000, 97)) if not 0xD800 <= point < 0xE000]
 DRAW = random.Random(1)

@@ -6,7 +6,7 @@ import json
 import sys
 from pathlib import Path
 
-from django_raftsqlite.configuration.sql import register_django_functions
+from django_raftsqlite.backend.configuration.sql import register_django_functions
 from django_raftsqlite.core.node.api import NodeConfig
 from django_raftsqlite.core.node.process import ProcessNode
 from raftsuite.groups import SECRET

@@ -10,7 +10,7 @@ from importlib.util import find_spec
 from django.conf import settings
 from django.core.signals import setting_changed
 
-from django_raftsqlite.configuration import TEST
+from django_raftsqlite.backend.configuration import TEST
 from raftsuite.databases import databases
 
 WAGTAIL = find_spec("wagtail") is not None

@@ -10,9 +10,9 @@ from django.contrib.auth import get_user_model
 from django.core.exceptions import ImproperlyConfigured
 from django.test import override_settings
 
+from django_raftsqlite.backend.gateway import Gateway
 from django_raftsqlite.cache.statements import ENTRIES
 from django_raftsqlite.core.node.api import NodeConfig
-from django_raftsqlite.gateway import Gateway
 from django_raftsqlite.http.api import Api
 from django_raftsqlite.http.credentials import hidden_columns
 from django_raftsqlite.http.users import Users

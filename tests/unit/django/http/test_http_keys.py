@@ -11,7 +11,7 @@ from uuid import uuid4
 import pytest
 from django.db import connections
 
-from django_raftsqlite.configuration import configure
+from django_raftsqlite.backend.configuration import configure
 from django_raftsqlite.core.exceptions import CommitOutcomeUnknown, Unavailable
 from django_raftsqlite.core.node.process import ProcessNode
 from django_raftsqlite.http.api import Api

@@ -17,14 +17,14 @@ import pytest
 from django.contrib.auth.hashers import MD5PasswordHasher
 from django.test import override_settings
 
-from django_raftsqlite import tokens
+from django_raftsqlite.backend import tokens
+from django_raftsqlite.backend.gateway import Gateway, batches
+from django_raftsqlite.backend.gateway.batches import Sender
 from django_raftsqlite.core.exceptions import CommitOutcomeUnknown, LeaseTimeout, Unavailable, WriteAborted
 from django_raftsqlite.core.node.api import NodeConfig
 from django_raftsqlite.core.node.process import ProcessNode
 from django_raftsqlite.core.node.registry import open_node
 from django_raftsqlite.core.sqlite.entry import Result
-from django_raftsqlite.gateway import Gateway, batches
-from django_raftsqlite.gateway.batches import Sender
 from django_raftsqlite.http import bodies, limits, parsing, repeated, running, users
 from django_raftsqlite.http.api import Api
 from django_raftsqlite.http.limits import overdue

@@ -12,9 +12,9 @@ import pytest
 from django.conf import settings
 from django.utils.module_loading import import_string
 
+from django_raftsqlite.backend.gateway import Gateway
 from django_raftsqlite.core.node.api import NodeConfig
 from django_raftsqlite.core.node.registry import close_node
-from django_raftsqlite.gateway import Gateway
 from django_raftsqlite.http import answers, limits, workers
 from django_raftsqlite.http.addresses import Advertised, urls_of
 from tests.support.http_client import Client, open_api

@@ -9,10 +9,10 @@ from random import Random
 
 import pytest
 
+from django_raftsqlite.backend.functions import search, trigrams, unaccent
+from django_raftsqlite.backend.functions.search import configurations, headlines, parser, queries, ranks, vectors
 from django_raftsqlite.core.exceptions import OperationalError
 from django_raftsqlite.core.sqlite.determinism.stemmer import stemmer_version
-from django_raftsqlite.postgresql.functions import search, trigrams, unaccent
-from django_raftsqlite.postgresql.functions.search import configurations, headlines, parser, queries, ranks, vectors
 from tests.support import search_comparison
 from tests.support.search_comparison import KINDS, differences, local_connection, our_answer, same
 

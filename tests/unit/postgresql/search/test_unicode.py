@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from django_raftsqlite.postgresql.functions import unicode
+from django_raftsqlite.backend.functions import unicode
 
 CLASSES = ["alpha", "digit", "alnum", "upper", "lower", "space", "punct"]
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from django_raftsqlite import base
-from django_raftsqlite.creation import DatabaseCreation as OneNodeCreation
+from django_raftsqlite.backend.creation import DatabaseCreation as OneNodeCreation
 from raftsuite.groups import GROUPS, start_group, stop_group
 
 

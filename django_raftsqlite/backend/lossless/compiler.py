@@ -1,0 +1,198 @@
+"""The SQL compilers of the SQLite setup."""
+
+from __future__ import annotations
+
+import re
+from functools import partial
+from typing import Any, Final
+
+from django.db import OperationalError, models
+from django.db.models import functions
+from django.db.models.constants import OnConflict
+from django.db.models.expressions import Col, Ref
+from django.db.models.sql import InsertQuery
+from django.db.models.sql import compiler as django_compiler
+
+from .. import compiler as plain_compiler
+from ..functions.decimals import from_sqlite, rounded
+from ..postgresql.containers import computed
+from ..postgresql.converters import read_computed
+from ..postgresql.expressions import decimals, types
+from ..postgresql.expressions.dialects import dialect, in_dialect
+from ..postgresql.expressions.memo import memo, with_memo
+from ..postgresql.expressions.wide_decimals import as_written
+from ..postgresql.shared_compilers import AggregatingExactly, KnowingForms, SelectingExactly, Updating
+from . import json, stored
+from .assignment import assigned
+from .expressions import translation, translations_of
+from .types import SQLITE
+
+_NO_UPSERT: Final = re.compile("UPSERT not implemented for virtual table|cannot UPSERT a view")
+_ORDINARY_CONSTANTS: Final = frozenset((int, bool, type(None)))
+_SIMPLE_AGGREGATES: Final = frozenset((models.Sum, models.Avg))
+_NEVER_DECIMAL: Final = frozenset((models.Count, models.Exists, functions.Lower, functions.Upper, functions.Length))
+
+
+def _is_ordinary(node: Any) -> bool:
+    """Return whether a node is of the most frequent kinds, in which SQLite loses nothing."""
+    if isinstance(node, models.Lookup):
+        is_constant = not hasattr(node.rhs, "as_sql") and not (type(node.rhs) is str and "\0" in node.rhs)
+        return is_constant and _is_simple_column(node.lhs)
+    if type(node) is models.OrderBy:
+        source = getattr(node.expression, "source", node.expression)
+        return type(source) in {Col, models.Count}
+    if type(node) is Ref:
+        return _is_ordinary_result(node.get_source_expressions()[0])
+    if type(node) in _SIMPLE_AGGREGATES:
+        return _is_simple_column(node.source_expressions[0]) and not _declares_other_type(node)
+    return type(node) is models.Value and type(node.value) in _ORDINARY_CONSTANTS and not _declares_other_type(node)
+
+
+def _declares_other_type(node: Any) -> bool:
+    """Return whether a node has an ``output_field`` whose values may need more than Django's converters."""
+    field = vars(node).get("output_field")
+    return field is not None and type(field) not in types.SIMPLE_FIELDS
+
+
+def _is_ordinary_result(node: Any) -> bool:
+    """Return whether a selected node plainly is no decimal, so that its type need not be found."""
+    if type(node) in _NEVER_DECIMAL:
+        return not _declares_other_type(node)
+    return type(node) is Col or _is_ordinary(node)
+
+
+def _is_simple_column(node: Any) -> bool:
+    return type(node) is Col and type(types.column_field(node.output_field)) in types.SIMPLE_FIELDS
+
+
+class Translating(KnowingForms, plain_compiler.WithinLimits):
+    """The part that all compilers share. While ``writes_schema`` is set, all nodes get Django's SQL."""
+
+    query: Any
+    connection: Any
+    writes_schema = False
+
+    def compile(self, node: Any) -> Any:
+        if type(node) is Col or not translations_of(node.__class__) or _is_ordinary(node) or not self._translates():
+            return super().compile(node)
+        if memo.get() is None or dialect.get() is not SQLITE:
+            with self.connection.wrap_database_errors:
+                return in_dialect(SQLITE, with_memo, Translating.compile, self, node)
+        found = translation(node, self)
+        return super().compile(node) if found is None else (found[0], plain_compiler.Parameters(found[1]))
+
+    def _translates(self) -> bool:
+        """Return whether the SQL is that of a statement on rows, and neither defines nor validates a schema."""
+        query = self.query
+        has_rows = (
+            query.alias_map or query.combinator or isinstance(query, InsertQuery) or hasattr(query, "inner_query")
+        )
+        return bool(has_rows and query.alias_cols) and not self.writes_schema
+
+    def _checked(self, as_sql: Any, *arguments: Any) -> Any:
+        """Call a method under this setup's rules."""
+        with self.connection.wrap_database_errors:
+            return in_dialect(SQLITE, as_sql, *arguments)
+
+    def get_converters(self, expressions: Any) -> Any:
+        converters = super().get_converters(expressions)
+        for place, node in enumerate(expressions):
+            if node and not _is_ordinary_result(node) and (first := in_dialect(SQLITE, self._converter, node)):
+                converters[place] = [first, *node.get_db_converters(self.connection)], node
+        return converters
+
+    def _converter(self, node: Any) -> Any:
+        """Return the converter that replaces the backend's for a selected expression, or None."""
+        kind, places, _ = types.type_of(node)
+        if kind == "numeric" and decimals.is_computed(node):
+            return partial(read_computed, places)
+        if kind == "numeric" and places is not None:
+            return partial(_read_stored, places)
+        if kind in types.MOMENTS[1:] and types.type_of_field(node.output_field).kind == "date":
+            return self._read_day
+        return None
+
+    def _read_day(self, value: Any, *others: Any) -> Any:
+        day = value[:10] if isinstance(value, str) else value
+        return self.connection.ops.convert_datefield_value(day, *others)
+
+
+def _read_stored(places: int, value: Any, _expression: Any, _connection: Any) -> Any:
+    """Convert a decimal that comes from a column, as Django converts the column itself."""
+    return None if value is None else computed(stored.read, value, places)
+
+
+class SQLCompiler(SelectingExactly, Translating, plain_compiler.SQLCompiler):
+    """The compiler of SELECT. ``gives_result`` is true if Python reads its rows, and no other SQL."""
+
+    gives_result = False
+
+    def execute_sql(self, *args: Any, **kwargs: Any) -> Any:
+        self.gives_result = True
+        return super().execute_sql(*args, **kwargs)
+
+    def as_sql(self, *args: Any, **kwargs: Any) -> Any:
+        if not (self.query.annotations or self.query.combinator or self.column_types):
+            return super().as_sql(*args, **kwargs)
+        return self._checked(partial(super().as_sql, *args, **kwargs))
+
+    def _column(self, node: Any, common: types.Type | None) -> Any:
+        return None if common is None and _is_ordinary_result(node) else super()._column(node, common)
+
+    def _grouped_as_number(self, node: Any, sql: Any, alias: str | None) -> Any:
+        return (node, sql, alias) if _is_ordinary_result(node) else super()._grouped_as_number(node, sql, alias)
+
+    def get_select(self, with_col_aliases: bool = False) -> Any:
+        select, *others = super().get_select(with_col_aliases)
+        if self.gives_result and not self.query.combinator and (self.query.select or self.query.annotations):
+            select = [
+                (node, json.for_result(node, self) if json.is_key(node) else sql, alias)
+                for node, sql, alias in select
+            ]
+        return select, *others
+
+
+class SQLAggregateCompiler(AggregatingExactly, Translating, django_compiler.SQLAggregateCompiler):
+    """The compiler of an aggregate over a subquery."""
+
+    def as_sql(self) -> Any:  # type: ignore[override]
+        return self._checked(super().as_sql)
+
+
+class SQLInsertCompiler(Translating, django_compiler.SQLInsertCompiler):
+    """The compiler of INSERT."""
+
+    _lacks_upsert = False
+    """Whether the table is virtual or a view. SQLite ignores the conflicts of those only by `OR IGNORE`."""
+
+    def execute_sql(self, returning_fields: Any = None) -> Any:  # type: ignore[override]
+        try:
+            return super().execute_sql(returning_fields)
+        except OperationalError as error:
+            if self.query.on_conflict != OnConflict.IGNORE or not _NO_UPSERT.search(str(error)):
+                raise
+        self._lacks_upsert = True
+        return super().execute_sql(returning_fields)
+
+    def prepare_value(self, field: Any, value: Any) -> Any:
+        given = as_written(field, value) if isinstance(value, float) else value
+        return assigned(field, super().prepare_value(field, given), self.connection)
+
+    def as_sql(self) -> Any:  # type: ignore[override]
+        statements = self._checked(super().as_sql)
+        return [(_or_ignore(sql), params) for sql, params in statements] if self._lacks_upsert else statements
+
+
+def _or_ignore(sql: str) -> str:
+    return sql.replace("INSERT", "INSERT OR IGNORE", 1).removesuffix(" ON CONFLICT DO NOTHING")
+
+
+class SQLUpdateCompiler(Updating, Translating, django_compiler.SQLUpdateCompiler):
+    """The compiler of UPDATE."""
+
+    def as_sql(self) -> Any:  # type: ignore[override]
+        return self._checked(self.assigning_sql, super().as_sql, assigned)
+
+
+class SQLDeleteCompiler(Translating, django_compiler.SQLDeleteCompiler):
+    """The compiler of DELETE."""

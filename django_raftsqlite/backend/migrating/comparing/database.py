@@ -1,0 +1,111 @@
+"""Compares all tables of a database with their models. It only reads."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from functools import cache
+from typing import Any, NamedTuple
+
+from django.apps import apps
+from django.db import OperationalError, router
+from django.db.migrations.executor import MigrationExecutor
+from django.db.migrations.state import ProjectState
+
+from ....core.common.interruptions import raise_if_interruption
+from ....core.common.properties import cached_property
+from ..skipping import listed
+from .history import History
+from .tables import Comparison
+
+
+class Report(NamedTuple):
+    """What was found about a table. Without a ``remedy`` it is only a note."""
+
+    text: str
+    remedy: str | None = None
+
+
+def compare(connection: Any, *, only_migrated: Collection[str] = (), skipped: Collection[str] = ()) -> list[Report]:
+    """Return the reports on a database's tables.
+
+    The apps ``only_migrated`` count as their migrations describe them. So do all, while a migration is unapplied.
+    The migrations ``skipped`` count as listed in the settings.
+    """
+    return [*_Database(connection, {*skipped, *listed(connection)}).reports(only_migrated)]
+
+
+def _remedy(found: Comparison) -> str:
+    if not found.statements:
+        return "Find out whether the table or the model is right. Take a backup before a migration changes the table."
+    advice = "To mend the table, put this into a new migration, which PostgreSQL must not run:"
+    statements = (f"  {each!r}," for each in found.statements)
+    return "\n  ".join([*dict.fromkeys(found.warnings), advice, "migrations.RunSQL([", *statements, "])"])
+
+
+class _Database:
+    def __init__(self, connection: Any, skipped: Collection[str]) -> None:
+        executor = MigrationExecutor(connection)
+        self._connection, self._loader = connection, executor.loader
+        plan = executor.migration_plan(self._loader.graph.leaf_nodes(), clean_start=True)
+        self._applied = [each for each, _ in plan if (each.app_label, each.name) in self._loader.applied_migrations]
+        self._is_behind = len(self._applied) < len(plan)
+        self._history = cache(lambda: History(self._applied, skipped))
+        on_disk, labels = self._loader.disk_migrations, self._loader.migrated_apps
+        known = {*on_disk, *(tuple(key) for each in on_disk.values() for key in each.replaces)}
+        self._newer = sorted(".".join(key) for key in {*self._loader.applied_migrations} - known if key[0] in labels)
+
+    def reports(self, only_migrated: Collection[str]) -> Iterator[Report]:
+        """Yield the reports in the order of the models."""
+        if self._newer:
+            yield Report(f"The database is ahead of the code, which lacks the applied {', '.join(self._newer)}.")
+        present, tables = self._models(apps), self._connection.introspection.table_names()
+        for table, model in (self._migrated if self._is_behind else present).items():
+            if model._meta.app_label in self._loader.unmigrated_apps:
+                model = present.get(table) if table in tables else None  # noqa: PLW2901 - it may await --run-syncdb
+            try:
+                yield from self._of_model(model, only_migrated) if model else ()
+            except OperationalError:
+                raise
+            except Exception as error:  # a project's field or expression may fail in any way
+                raise_if_interruption(error)
+                yield Report(f"{table} was not compared with its model: {type(error).__name__}: {error}")
+
+    def _of_model(self, model: Any, only_migrated: Collection[str]) -> Iterator[Report]:
+        table, app = model._meta.db_table, model._meta.app_label
+        found, first = Comparison(self._connection, model, self._history), ""
+        if self._newer:
+            first = "The database is ahead of the code. Leave the table, and compare with the newer code."
+        elif self._is_behind:
+            first = "First run migrate, and compare again."
+        elif (found.differences or found.notes) and app in self._loader.migrated_apps:
+            known = self._migrated.get(table)
+            migrated = Comparison(self._connection, known, self._history) if known else None
+            if app in only_migrated:
+                if migrated is None:
+                    return
+                found = migrated
+            elif migrated is None or not set(found.differences) <= set(migrated.differences):
+                first = "The migrations do not describe this model, so first run makemigrations and migrate."
+        if found.differences:
+            lines = [f"The table {table} differs from its model {model._meta.label}:", *found.differences]
+            yield Report("\n  ".join(lines), first or _remedy(found))
+        yield from (Report(f"{table}: {note}") for note in found.notes)
+
+    @cached_property
+    def _migrated(self) -> dict[str, Any]:
+        """The models of the applied migrations. A large project needs seconds for this."""
+        state = ProjectState(real_apps=self._loader.unmigrated_apps)
+        for migration in self._applied:
+            migration.mutate_state(state, preserve=False)
+        return self._models(state.apps)
+
+    def _models(self, registry: Any) -> dict[str, Any]:
+        connection = self._connection
+        return {
+            model._meta.db_table: model
+            for model in registry.get_models(include_auto_created=True)
+            if model._meta.can_migrate(connection)
+            # The table of a ManyToManyField is created with that of its owner.
+            and (owner := model._meta.auto_created or model)._meta.can_migrate(connection)
+            and router.allow_migrate_model(connection.alias, owner)
+        }

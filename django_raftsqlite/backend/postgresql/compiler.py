@@ -1,0 +1,233 @@
+"""The SQL compilers, which look each node up in the table of translations before they ask Django."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.db import ProgrammingError
+from django.db.models import DurationField, Max, Min
+from django.db.models.constants import OnConflict
+from django.db.models.expressions import Col
+from django.db.models.fields.related_lookups import RelatedExact
+from django.db.models.lookups import Exact, IntegerFieldExact
+from django.db.models.sql import compiler as django_compiler
+from django.db.models.sql.where import WhereNode
+
+from ...core.common.properties import cached_property
+from .. import compiler as plain_compiler
+from . import distinct
+from .assignment import assigned, bound
+from .collation.queries import SortingByKeys
+from .containers import is_array
+from .expressions import own_sql, search, types
+from .expressions.by_value import GroupingByValue
+from .expressions.calls import djangos_field
+from .expressions.memo import memo, with_memo
+from .expressions.sql import fill
+from .expressions.wide_decimals import as_written
+from .grouping import GroupingByKeys, source_of_extremes
+from .index_terms import with_index_terms
+from .inverted.narrowing import Narrowing
+from .semi_joins import with_semi_joins
+from .shared_compilers import AggregatingExactly, KnowingForms, SelectingExactly, Updating
+from .shortcuts import Shortcut
+from .translations import Sql, is_customized, translations_of, writes_own_sql
+
+_EQUALITIES = frozenset((Exact, IntegerFieldExact, RelatedExact))
+
+
+class Translating(KnowingForms, Narrowing, plain_compiler.WithinLimits):
+    """The part that all compilers share."""
+
+    query: Any
+    connection: Any
+    qualify: Any
+
+    def compile(self, node: Any) -> Any:
+        if type(node) is Col or _compares_scalars(node):
+            return super(plain_compiler.WithinLimits, self).compile(node)
+        if type(node) is WhereNode and all(map(_is_plain_equality, node.children)):
+            return super().compile(node)
+        if memo.get() is None:
+            return with_memo(Translating.compile, self, node)
+        if isinstance(node, WhereNode) and (node is self.query.where or node is getattr(self, "where", None)):
+            if not isinstance(self, _Writing):
+                node = with_semi_joins(node, self)
+            if (indexed := with_index_terms(node, self)) is not node and self.takes(Shortcut.INDEX_TERMS):
+                node = indexed
+            node = self.narrowed(node)
+        own_sql.warn_of_ignored_method(node.__class__)
+        translations = translations_of(node.__class__)
+        if translations and not is_customized(node):
+            for translation in translations:
+                if (found := translation(node, self)) is not None:
+                    return found[0], plain_compiler.Parameters(found[1])
+        if writes_own_sql(node) and (found := own_sql.translation(node, self)) is not None:
+            return found[0], plain_compiler.Parameters(found[1])
+        return search.plain_call(node, self) or super().compile(node)
+
+    def get_converters(self, expressions: Any) -> Any:
+        converters = super().get_converters(expressions)
+        for place, (_, node) in converters.items():
+            if isinstance(djangos_field(node), DurationField) and types.type_of(node) == types.FLOAT:
+                converters[place] = [], node  # made from date_part() of a duration
+        return converters
+
+
+def _compares_scalars(node: Any) -> bool:
+    """Return whether a node says that a simple column equals an integer or a text. No translation changes that."""
+    return (
+        type(node) in _EQUALITIES
+        and type(node.rhs) in {int, str}
+        and type(node.lhs) is Col
+        and type(types.column_field(node.lhs.output_field)) in types.SIMPLE_FIELDS
+    )
+
+
+def _is_plain_equality(node: Any) -> bool:
+    """Return whether a condition is of the most frequent kind, which needs no further term to use an index."""
+    return type(node) in _EQUALITIES and type(node.rhs) is not bool
+
+
+class SQLCompiler(
+    SelectingExactly, Translating, GroupingByValue, SortingByKeys, GroupingByKeys, plain_compiler.SQLCompiler
+):
+    """The compiler of SELECT.
+
+    - ``numbers_rows`` marks the inner query of ``distinct(*fields)``, which sets ``order_of_groups``.
+    - ``needs_order`` is false for a part of a union whose order cannot matter.
+    - ``is_sorted`` tells whether the SQL has an ORDER BY.
+    - ``extremes_from`` is set if each MIN and MAX is a subquery, and holds the FROM and WHERE of those subqueries.
+    """
+
+    numbers_rows = False
+    order_of_groups = ""
+    needs_order = is_sorted = True
+    extremes_from: Sql | None = None
+
+    def as_sql(self, with_limits: bool = True, with_col_aliases: bool = False) -> Any:
+        return self.cheapest(lambda: self._select(with_limits, with_col_aliases))
+
+    def _select(self, with_limits: bool, with_col_aliases: bool) -> Any:
+        query = self.query
+        # Django puts a filter on a window around a copy of the query, and then that copy comes here.
+        if query.distinct_fields and not (self.numbers_rows or query.combinator or query.where.contains_over_clause):
+            return distinct.first_of_each_group(self, self._select, with_limits=with_limits)
+        with self.connection.wrap_database_errors:
+            sql, params = super().as_sql(with_limits, with_col_aliases)
+            return sql, bound(params)
+
+    def pre_sql_setup(self, with_col_aliases: bool = False) -> Any:
+        self.extremes_from = None
+        extra_select, order_by, group_by = super().pre_sql_setup(with_col_aliases)
+        if self.numbers_rows:
+            return self._number_rows(order_by, group_by)
+        if not (self.needs_order or self.qualify):
+            order_by = []
+        self.is_sorted = bool(order_by)
+        if not order_by and (source := source_of_extremes(self)):
+            self.extremes_from, self.where = source, None
+            self.setup_query(with_col_aliases)
+        return extra_select, *self.in_index_order(order_by, group_by)
+
+    def compile(self, node: Any) -> Any:
+        if type(node) is Col:  # by far the most frequent node, and no translation changes it
+            return plain_compiler.WithinLimits.compile(self, node)
+        sql = super().compile(node)
+        if self.extremes_from and isinstance(node, Min | Max):
+            return fill("(SELECT {0} FROM {1})", sql, self.extremes_from)
+        return sql
+
+    def get_from_clause(self) -> Any:
+        return ([], []) if self.extremes_from else super().get_from_clause()
+
+    def _number_rows(self, order_by: Any, group_by: Any) -> Any:
+        if group_by:
+            raise NotImplementedError("annotate() + distinct(fields) is not implemented.")
+        columns, self.order_of_groups = distinct.numbering_columns(self, order_by)
+        self.select = [*self.select, *columns]
+        self.query.distinct, self.query.distinct_fields = False, ()
+        return [], [], []
+
+    def get_combinator_sql(self, combinator: str, all: bool) -> Any:
+        was_subquery, self.query.subquery = self.query.subquery, True  # then Django puts no parentheses around a part
+        try:
+            return super().get_combinator_sql(combinator, all)
+        finally:
+            self.query.subquery = was_subquery
+
+    def _get_combinator_part_sql(self, compiler: Any) -> Any:
+        compiler.needs_order = self.selects_exactly or self.query.is_sliced or compiler.query.is_sliced
+        sql, params = super()._get_combinator_part_sql(compiler)
+        # Only in a subquery may a part have an order and a limit, and only outside of one may it be recursive.
+        if sql.startswith("(SELECT") and not (compiler.is_sorted or compiler.query.is_sliced):
+            return sql[1:-1], params
+        return sql if sql.startswith("SELECT") else f"SELECT * FROM {sql}", params
+
+
+class SQLAggregateCompiler(AggregatingExactly, Translating, django_compiler.SQLAggregateCompiler):
+    """The compiler of an aggregate over a subquery."""
+
+    def as_sql(self) -> Any:  # type: ignore[override]
+        with self.connection.wrap_database_errors:
+            sql, params = super().as_sql()
+            return sql, bound(params)
+
+
+class _Writing(Translating):
+    """The part that the compilers of writes share."""
+
+    def compile(self, node: Any) -> Any:
+        write = super().compile
+        if node is not self.query.where:
+            return write(node)
+        select = f"SELECT 1 FROM {self.connection.ops.quote_name(self.query.get_meta().db_table)} WHERE "
+        return self.cheapest(lambda: write(node), lambda sql: (select + sql[0], sql[1]))
+
+
+class SQLInsertCompiler(_Writing, django_compiler.SQLInsertCompiler):
+    """The compiler of INSERT."""
+
+    @cached_property
+    def _unique_values(self) -> dict[Any, list[Any]]:
+        return {field: [] for field in self.query.unique_fields if self.query.on_conflict == OnConflict.UPDATE}
+
+    def field_as_sql(self, field: Any, placeholder: Any, value: Any) -> Any:
+        if placeholder and is_array(field):
+            placeholder = None  # it has PostgreSQL's `::type[]`
+        return super().field_as_sql(field, placeholder, value)
+
+    def prepare_value(self, field: Any, value: Any) -> Any:
+        prepared = assigned(field, super().prepare_value(field, as_written(field, value)), self.connection)
+        if self.query.on_conflict and field in self._unique_values:
+            self._unique_values[field].append(prepared)
+        return prepared
+
+    def as_sql(self) -> Any:  # type: ignore[override]
+        self.__dict__.pop("_unique_values", None)
+        with self.connection.wrap_database_errors:
+            statements = [(sql, bound(params)) for sql, params in super().as_sql()]
+        if self.query.on_conflict:
+            rows = zip(*self._unique_values.values(), strict=False)
+            keys = [row for row in rows if all(isinstance(each, str | int | float | bytes) for each in row)]
+            if len(set(keys)) < len(keys):
+                raise ProgrammingError("ON CONFLICT DO UPDATE command cannot affect row a second time")
+        return statements
+
+
+class SQLUpdateCompiler(Updating, _Writing, django_compiler.SQLUpdateCompiler):
+    """The compiler of UPDATE."""
+
+    def as_sql(self) -> Any:  # type: ignore[override]
+        with self.connection.wrap_database_errors:
+            sql, params = self.assigning_sql(super().as_sql, assigned)
+            return sql, bound(params)
+
+
+class SQLDeleteCompiler(_Writing, django_compiler.SQLDeleteCompiler):
+    """The compiler of DELETE."""
+
+    def as_sql(self) -> Any:  # type: ignore[override]
+        with self.connection.wrap_database_errors:
+            sql, params = super().as_sql()
+            return sql, bound(params)

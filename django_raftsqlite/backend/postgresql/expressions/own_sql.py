@@ -1,0 +1,118 @@
+"""Expressions whose SQL a project or a library writes: the few that are translated, and warnings about others."""
+
+from __future__ import annotations
+
+import logging
+import re
+from copy import copy
+from datetime import datetime
+from functools import lru_cache
+from typing import Any
+
+from django.db import models
+from django.db.models import lookups
+from django.db.models.expressions import Col, ExpressionList, RawSQL
+from django.db.models.sql.where import ExtraWhere
+
+from ....core.sqlite.text import masked
+from ..containers import field_of, is_container
+from ..translations import Sql, translates, writes_own_sql
+from . import calls, everyday, formulas, types
+from .sql import COMPARISONS, Rewritten, by_django, fill, ordinary, refusal
+
+logger = logging.getLogger("django_raftsqlite.postgresql")
+
+
+def translation(node: Any, compiler: Any) -> Sql | None:
+    """Return the SQL of a node that writes its own, or None if the node's SQL is sent as it is."""
+    if (found := everyday.translation(node, compiler)) is not None:
+        return found
+    if isinstance(node, models.Func):
+        if (formula := types.formula_of(node)) is not None:
+            return ordinary(formula, compiler)
+        text, operands = masked(formulas.template_of(node) or str(node.function) + "("), node.source_expressions
+        for place, symbol in re.findall(r"\b_(\d+)\s*(-(?!>)|\|\|(?=\s*_\d))", text):
+            if any(is_container(field_of(each)) for each in operands[int(place) :][:1]):
+                raise refusal(f"the operator {symbol} on JSON or arrays", "Give the expression a method as_sqlite().")
+    elif isinstance(node, RawSQL | models.Subquery):
+        text, operands = masked(node.sql if isinstance(node, RawSQL) else node.template), []
+    else:
+        return None
+    found_in_text = formulas.INEXACT.search(re.sub(r"%(\(\w+\))?s|(?i:\bcast\b)", "", text))
+    if found_in_text and any(isinstance(field_of(each), models.DecimalField) for each in (node, *operands)):
+        _warn_of_floats(type(node).__name__, found_in_text[0].rstrip("( "))
+    return None
+
+
+@translates(models.Value)
+def _constant(node: Any, compiler: Any) -> Sql | None:
+    return compiler.compile(models.Value(node.value)) if types.is_untyped(node) else None
+
+
+@translates(RawSQL, ExtraWhere)
+def _with_stored_times(node: Any, compiler: Any) -> Sql | None:
+    """Spell a datetime among the parameters as a column does. The driver would add its offset."""
+    if not any(isinstance(each, datetime) for each in node.params or ()):
+        return None
+    node, adapt = copy(node), compiler.connection.ops.adapt_datetimefield_value
+    node.params = [adapt(each) if isinstance(each, datetime) else each for each in node.params]
+    return ordinary(node, compiler)
+
+
+def _may_be_number(node: Any) -> bool:
+    """Return whether a node's value comes from a project's Func whose type is neither declared nor known."""
+    if isinstance(node, models.Func) and writes_own_sql(node):
+        return calls.is_inferred(node) and not calls.function_of(node)
+    return any(map(_may_be_number, types.passed_on(node)))
+
+
+@translates(*COMPARISONS)
+def _comparison_with_digits(node: Any, compiler: Any) -> Sql | None:
+    """Compare as numbers if SQL of an unknown type gives a number, and the constants are texts of digits."""
+    if type(node.lhs) is Col or not (node.rhs_is_direct_value() and compiler.query.alias_cols):
+        return None
+    many = isinstance(node, lookups.In | lookups.Range)
+    texts = [each for each in (node.rhs if many else [node.rhs]) if each is not None]
+    are_digits = all(
+        isinstance(each, str) and re.fullmatch(r"-?(0|[1-9][0-9]{0,17})(\.[0-9]+)?", each) for each in texts
+    )
+    if node.bilateral_transforms or (isinstance(node, lookups.Range) and len(texts) < 2):
+        return None
+    found = types.type_of(node.lhs)
+    is_raw = found == types.OTHER and type(field_of(node.lhs)) is models.Field
+    if not (texts and are_digits and (is_raw or (found == types.TEXT and _may_be_number(node.lhs)))):
+        return None
+    numbers = [models.Value(float(each) if "." in each else int(each)) for each in texts]
+    as_text, as_number = node.copy(), node.copy()
+    as_text.lhs, as_number.rhs = Rewritten(node.lhs, ordinary), ExpressionList(*numbers) if many else numbers[0]
+    template = "iif(typeof({0}) = 'text', {1}, {2})"
+    if isinstance(node, lookups.Exact | lookups.In):
+        template = "({1} OR {2} AND typeof({0}) <> 'text')"  # an index serves this
+    of_texts = by_django(node, compiler) if is_raw else compiler.compile(as_text)  # raw SQL keeps SQLite's order
+    return fill(template, ordinary(node.lhs, compiler), of_texts, by_django(as_number, compiler))
+
+
+@lru_cache(maxsize=1024)
+def _warn_of_floats(name: str, operation: str) -> None:
+    logger.warning(
+        "The SQL of a %s has %s and decimals. SQLite computes raw SQL in floats and integers, so the result can "
+        "differ from PostgreSQL's. Use Django's own expressions, such as F() and Round(), which are exact.",
+        name,
+        operation,
+    )
+
+
+@lru_cache(maxsize=4096)
+def warn_of_ignored_method(node_class: type) -> None:
+    """Log a warning, once, if a project's class has SQL for PostgreSQL, but none for SQLite."""
+
+    def has_own(name: str) -> bool:
+        return hasattr(node_class, name) and not formulas.is_djangos(getattr(node_class, name))
+
+    if has_own("as_postgresql") and not has_own("as_sqlite"):
+        logger.warning(
+            '%s.%s has as_postgresql(), which is not called, because the vendor is "sqlite". Its answers can differ '
+            "from PostgreSQL's. Add a method as_sqlite() that computes the same.",
+            node_class.__module__,
+            node_class.__qualname__,
+        )

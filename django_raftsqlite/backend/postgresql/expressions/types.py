@@ -1,0 +1,413 @@
+"""The type that PostgreSQL gives an expression, which may differ from the ``output_field`` that Django infers.
+
+For example, psycopg writes a float as the literal `1.5`, which is a `numeric`, and a date plus a duration is a
+timestamp, whatever ``ExpressionWrapper`` declares. See https://www.postgresql.org/docs/15/typeconv.html.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable, Iterable
+from decimal import Decimal
+from typing import Any, Final, NamedTuple
+
+from django.conf import settings
+from django.db import models
+from django.db.models import functions
+from django.db.models.expressions import Col, CombinedExpression, DatabaseDefault, RawSQL, Ref, TemporalSubtraction
+from django.db.models.functions.datetime import TruncBase
+from django.db.models.functions.mixins import FixDecimalInputMixin
+from django.db.models.functions.window import LagLeadFunction
+from django.db.models.sql import Query
+
+from ...functions.decimals import checked, places_of
+from ..translations import is_customized, stock_bases, writes_own_sql
+from . import calls, formulas
+from .dialects import dialect
+from .memo import memoized
+
+
+class Type(NamedTuple):
+    """A type of PostgreSQL.
+
+    - ``kind`` is a value of :data:`_KINDS`, or "timestamp" for a datetime without a time zone, or "unknown" for NULL
+      and for a string literal, which take the type that their context needs. Any other type is "other".
+    - ``places`` is the number of digits after the point, or None if that number varies from row to row.
+    - ``bits`` is the size of an integer.
+    """
+
+    kind: str
+    places: int | None = None
+    bits: int = 0
+
+
+SMALLINT, INTEGER, BIGINT = (Type("integer", 0, bits) for bits in (16, 32, 64))
+NUMERIC, FLOAT, TEXT, UNKNOWN, OTHER = map(Type, ("numeric", "float", "text", "unknown", "other"))
+DURATION, TIMESTAMP = Type("duration"), Type("timestamp")
+
+NUMBERS: Final = ("integer", "numeric", "float")
+MOMENTS: Final = ("date", "timestamp", "datetime")
+"""In each of these two lists, a value converts implicitly to any later kind."""
+
+_KINDS: Final = {
+    **dict.fromkeys(("SmallIntegerField", "PositiveSmallIntegerField", "SmallAutoField"), SMALLINT),
+    **dict.fromkeys(("IntegerField", "PositiveIntegerField", "AutoField"), INTEGER),
+    **dict.fromkeys(("BigIntegerField", "PositiveBigIntegerField", "BigAutoField"), BIGINT),
+    **dict.fromkeys(("CharField", "TextField", "SlugField", "FileField", "FilePathField"), TEXT),
+    **{f"{name}Field": Type(name.lower()) for name in ("Float", "Boolean", "Binary", "UUID", "JSON")},
+    **{f"{name}Field": Type(name.lower()) for name in ("Date", "DateTime", "Time", "Duration")},
+    "GenericIPAddressField": Type("inet"),
+    "DecimalField": NUMERIC,
+}
+SIMPLE_FIELDS: Final[dict[type, Type]] = {
+    **{getattr(models, name): found for name, found in _KINDS.items() if found.kind not in {"numeric", "json"}},
+    **dict.fromkeys((models.EmailField, models.URLField), TEXT),
+}
+"""Django's own classes of scalar fields whose type depends on no argument. Most values pass only this table."""
+
+
+def column_field(field: Any) -> Any:
+    """Return the field that defines a column's type: the target of a foreign key, or a generated field's output.
+
+    Anything else is returned as it is. The ``output_field`` of a column may be a reverse relation, which is no field.
+    """
+    while type(field) not in SIMPLE_FIELDS:
+        if isinstance(field, models.ForeignKey):
+            field = field.target_field
+        elif getattr(field, "generated", False):
+            field = field.output_field
+        else:
+            break
+    return field
+
+
+def type_of_field(field: Any) -> Type:
+    if type(field) in SIMPLE_FIELDS:
+        return SIMPLE_FIELDS[type(field)]
+    if not isinstance(field, models.Field):
+        return OTHER
+    field = column_field(field)
+    found = _KINDS.get(field.get_internal_type(), OTHER)
+    return Type("numeric", getattr(field, "decimal_places", None)) if found is NUMERIC else found
+
+
+def declared_field(node: Any) -> Any:
+    """Return a node's ``output_field``, or None. For a call of an everyday function, return that of its result."""
+    if type(node) is models.Value and is_untyped(node):
+        return calls.djangos_field(models.Value(node.value))
+    return _field_of_call(node) if isinstance(node, _MAY_CALL) and writes_own_sql(node) else calls.djangos_field(node)
+
+
+def is_untyped(constant: Any) -> bool:
+    """Return whether a Value only has the field of a raw call beside it. PostgreSQL then sees a plain literal."""
+    field = type(calls.djangos_field(constant))
+    is_number = field is models.DurationField and re.fullmatch(r"[-+.\deE ]+", str(constant.value))
+    return bool(is_number) or (field is models.Field and constant.value is not None)
+
+
+@memoized
+def _field_of_call(node: Any) -> Any:
+    field = calls.djangos_field(node)
+    if not (name := calls.function_of(node)):
+        return field
+    result = calls.result_of(name, map(declared_field, getattr(node, "source_expressions", ())))
+    declared, kind = type_of_field(field).kind, type_of_field(result).kind
+    stays = not calls.is_inferred(node) and (declared in {kind, "other"} or (declared, kind) == ("date", "datetime"))
+    return field if result is None or stays or calls.is_the_projects(name) else result
+
+
+_MAY_CALL: Final = (models.Func, RawSQL)
+
+
+def type_of(node: Any) -> Type:
+    """Return the type of a resolved expression."""
+    return _in_dialect(node, type_of_field(node.output_field)) if type(node) is Col else _type_of(node)
+
+
+def _in_dialect(node: Any, found: Type) -> Type:
+    retyped = dialect.get().retyped
+    return found if retyped is None else retyped(node, found)
+
+
+@memoized
+def _type_of(node: Any) -> Type:
+    rule = rule_for(_RULES, node)
+    found = (rule and rule(node)) or type_of_field(declared_field(node))
+    if found.kind == "numeric" and rule is None and _has_unknown_places(node):
+        found = NUMERIC
+    return _in_dialect(node, found)
+
+
+def _has_unknown_places(node: Any) -> bool:
+    """Return whether a node is raw SQL. Its field may only be inherited, so the result must not be rounded."""
+    if not isinstance(node, RawSQL | models.Func | models.Subquery) or not writes_own_sql(node):
+        return False
+    if isinstance(node, RawSQL):
+        return True
+    # Rounding a plain sum to the places of its terms removes the errors of floats.
+    function = node.extra.get("function", getattr(node, "function", ""))
+    words = f"{node.extra.get('template', node.template)} {function} {node.extra.get('aggregate', '')}"
+    return not _KEEPS_PLACES.search(words) or bool(_ADDS_PLACES.search(words))
+
+
+_KEEPS_PLACES: Final = re.compile(r"\b(sum|min|max|abs)\b", re.IGNORECASE)
+_ADDS_PLACES: Final = re.compile(r"[*/]|\d\.\d|\bavg\b", re.IGNORECASE)
+
+
+class Formula:
+    """The key in the tables of rules for a project's own Func that :func:`formula_of` can read."""
+
+
+def formula_of(node: Any) -> Any:
+    """Return Django's expression for a project's own Func that computes a `numeric`, or else None."""
+    return _formula_of(node) if isinstance(node, models.Func) and writes_own_sql(node) else None
+
+
+@memoized
+def _formula_of(node: Any) -> Any:
+    found = formulas.expression_of(node)
+    kinds = {type_of(each).kind for each in node.source_expressions} if found is not None else {"other"}
+    return found if kinds <= {"integer", "numeric"} and type_of(found).kind == "numeric" else None
+
+
+def rule_for(rules: dict[type, Any], node: Any) -> Any:
+    """Return the entry of a table for a node's class, or None. A node that writes its own SQL has no entry."""
+    if formula_of(node) is not None:
+        return rules.get(Formula)
+    if is_customized(node):
+        return None
+    return next((rules[base] for base in stock_bases(node.__class__) if base in rules), None)
+
+
+def common_type(types: Iterable[Type]) -> Type:
+    """Return the type to which PostgreSQL converts the branches of a CASE, or the operands of a comparison."""
+    known = [each for each in types if each != UNKNOWN]
+    kinds = {each.kind for each in known}
+    family = next((family for family in (NUMBERS, MOMENTS) if kinds <= set(family)), None)
+    if not known:
+        return UNKNOWN
+    if family is None:
+        return known[0] if len(kinds) == 1 else OTHER
+    kind, places = max(kinds, key=family.index), {each.places for each in known}
+    if kind == "numeric":
+        return Type(kind, places.pop() if len(places) == 1 else None)
+    return max((each for each in known if each.kind == kind), key=lambda each: each.bits)
+
+
+# ---- literals
+
+
+def number_of(node: Any) -> Decimal | None:
+    """Return the number that a Value holds, as psycopg writes it. Return None for any other node or value."""
+    if type(node) is not models.Value or type_of_field(field := declared_field(node)).kind not in NUMBERS:
+        return None
+    value = field.get_prep_value(node.value)
+    if isinstance(value, float):
+        return Decimal(float.__repr__(value)) if math.isfinite(value) else None
+    return checked(Decimal(value)) if isinstance(value, int | Decimal) else None
+
+
+def _literal(node: Any) -> Type | None:
+    number = number_of(node)
+    if number is None:
+        declared = type_of_field(declared_field(node))
+        return UNKNOWN if declared == TEXT or (node.value is None and declared.kind != "json") else None
+    if number.as_tuple().exponent == 0 and -(2**63) <= number < 2**63:
+        return INTEGER if -(2**31) <= number < 2**31 else BIGINT
+    return Type("numeric", places_of(number))
+
+
+# ---- nodes that pass a value on
+
+CHOOSING: Final = (
+    *(models.Case, functions.Coalesce, functions.Greatest, functions.Least, functions.NullIf),
+    *(models.Max, models.Min, LagLeadFunction, functions.FirstValue, functions.LastValue, functions.NthValue),
+)
+"""The nodes whose result is the value of one of their branches."""
+
+
+def with_branches(node: Any, change: Callable[[Any], Any]) -> Any:
+    """Return a copy of one of the :data:`CHOOSING` nodes, with ``change`` applied to each branch."""
+    copy = node.copy()
+    if isinstance(node, models.Case):
+        copy.cases = [each.copy() for each in node.cases]
+        for each in copy.cases:
+            each.result = change(each.result)
+        copy.default = change(node.default)
+    else:
+        counts = isinstance(node, LagLeadFunction | functions.NthValue)  # the second argument counts rows
+        copy.source_expressions = [
+            each if counts and place == 1 else change(each) for place, each in enumerate(node.source_expressions)
+        ]
+    return copy
+
+
+def branches(node: Any) -> list[Any]:
+    """Return the branches of one of the :data:`CHOOSING` nodes."""
+    if isinstance(node, models.Case):
+        return [*(each.result for each in node.cases), node.default]
+    found: list[Any] = node.source_expressions
+    return [found[0], *found[2:]] if isinstance(node, LagLeadFunction | functions.NthValue) else found
+
+
+def selected(query: Any) -> list[Any]:
+    """Return the first column of a subquery, once for each part of a union."""
+    if query.combinator and not any(part.default_cols for part in query.combined_queries):
+        return [column for part in query.combined_queries for column in selected(part)]
+    return [*query.select, *query.annotation_select.values()][:1]
+
+
+WRAPPED: Final[dict[type, Callable[[Any], Any]]] = {
+    models.ExpressionWrapper: lambda node: node.expression,
+    DatabaseDefault: lambda node: node.expression,
+    models.Window: lambda node: node.source_expression,
+    models.Subquery: lambda node: None if node.template != models.Subquery.template else node.query,
+    Ref: lambda node: node.source,
+    Formula: formula_of,
+}
+"""For each node that stands for another one, the function that returns the other one."""
+
+
+def unwrapped(node: Any) -> Any:
+    """Return the node within any ExpressionWrapper."""
+    return unwrapped(node.expression) if type(node) is models.ExpressionWrapper else node
+
+
+def passed_on(node: Any) -> list[Any]:
+    """Return the expressions from which a node takes its value unchanged."""
+    if isinstance(node, Query):
+        return selected(node)
+    if isinstance(node, CHOOSING):
+        return branches(node)
+    inner = rule_for(WRAPPED, node)
+    return [found] if inner and (found := inner(node)) is not None else []
+
+
+def _wrapped(node: Any) -> Type | None:
+    inner = rule_for(WRAPPED, node)(node)
+    found = OTHER if inner is None else type_of(inner)
+    return None if found in {OTHER, UNKNOWN} else found
+
+
+def _of_branches(nodes: list[Any]) -> Type | None:
+    found = common_type(map(type_of, nodes))
+    return None if found in {OTHER, UNKNOWN} else found
+
+
+# ---- arithmetic
+
+
+def operands(node: Any) -> list[Any]:
+    """Return the arguments of a function, with the cast that Django adds where PostgreSQL takes no float."""
+    if not isinstance(node, FixDecimalInputMixin):
+        return list(node.source_expressions)
+    wide: Any = models.DecimalField(max_digits=1000, decimal_places=15)
+    return [
+        functions.Cast(each, wide) if isinstance(declared_field(each), models.FloatField) else each
+        for each in node.source_expressions  # type: ignore[attr-defined]
+    ]
+
+
+def _of_operator(symbol: str, first: Type, second: Type) -> Type | None:
+    found = common_type((first, second))
+    if found.kind not in NUMBERS:
+        return None
+    if symbol == "^":
+        return NUMERIC if found.kind == "numeric" else FLOAT
+    if symbol in {"<<", ">>"}:
+        return first if first.kind == "integer" else found
+    if found.kind != "numeric":
+        return found
+    if symbol == "/" or first.places is None or second.places is None:
+        return NUMERIC
+    return Type("numeric", first.places + second.places if symbol == "*" else max(first.places, second.places))
+
+
+def _combined(node: Any) -> Type | None:
+    first, second = type_of(node.lhs), type_of(node.rhs)
+    kinds = {first.kind, second.kind}
+    if node.connector == "||":
+        return TEXT if kinds.isdisjoint(("json", "binary", "other")) else None
+    if kinds.isdisjoint(("duration", "time", *MOMENTS)):
+        return _of_operator(node.connector, first, second)
+    if "duration" in kinds or ("time" in kinds and not kinds.isdisjoint(MOMENTS)):  # that time counts as a duration
+        other = second if first == DURATION or second.kind in MOMENTS else first
+        if other.kind == "date":
+            return TIMESTAMP
+        return other if other.kind in {"time", *MOMENTS} else DURATION
+    if kinds == {"date", "integer"}:
+        return Type("date")
+    return DURATION if node.connector == "-" and (kinds <= set(MOMENTS) or kinds == {"time"}) else None
+
+
+def _numeric_or_float(node: Any) -> Type | None:
+    """Return the result of a function that PostgreSQL has for both types. An integer becomes a float."""
+    found = common_type(map(type_of, operands(node)))
+    whole = isinstance(node, functions.Ceil | functions.Floor | functions.Sign)
+    if found.kind == "numeric":
+        return Type("numeric", 0 if whole else None)
+    return FLOAT if found.kind in NUMBERS else None
+
+
+def _null_if(node: Any) -> Type | None:
+    """The first argument keeps its type if an operator compares that type with the second argument's."""
+    first, second = map(type_of, node.source_expressions)
+    keeps = first.kind in MOMENTS or first.kind == second.kind == "integer"
+    return first if keeps else _of_branches(node.source_expressions)
+
+
+def _round(node: Any) -> Type:
+    places = number_of(node.source_expressions[1])
+    return Type("numeric", None if places is None else max(int(places), 0))
+
+
+def _sum(node: Any) -> Type | None:
+    found = type_of(node.source_expressions[0])
+    if found.kind == "integer":
+        return Type("numeric", 0) if found == BIGINT else BIGINT
+    return found if found.kind in {"numeric", "float", "duration"} else None
+
+
+def _mean(node: Any) -> Type | None:
+    found = type_of(node.source_expressions[0])
+    if found.kind in {"integer", "numeric"}:
+        return NUMERIC
+    return found if found in {FLOAT, DURATION} else None
+
+
+def _truncated(node: Any) -> Type | None:
+    """Even a date is truncated to a datetime. Django's AT TIME ZONE gives a timestamp a zone, or takes it away."""
+    if isinstance(node, functions.TruncDate) or isinstance(node.output_field, models.TimeField):
+        return None
+    zoned = settings.USE_TZ and isinstance(declared_field(node.lhs), models.DateTimeField)
+    gives_timestamp = "datetime" if zoned else "timestamp"
+    return TIMESTAMP if type_of(node.lhs).kind == gives_timestamp else Type("datetime")
+
+
+TRIGONOMETRIC: Final = (
+    *(functions.ACos, functions.ASin, functions.ATan, functions.ATan2, functions.Cos, functions.Cot),
+    *(functions.Sin, functions.Tan, functions.Degrees, functions.Radians),
+)
+
+_RULES: Final[dict[type, Callable[[Any], Type | None]]] = {
+    models.Value: _literal,
+    Query: lambda node: _of_branches(selected(node)),
+    **dict.fromkeys(WRAPPED, _wrapped),
+    **dict.fromkeys(CHOOSING, lambda node: _of_branches(branches(node))),
+    functions.NullIf: _null_if,
+    CombinedExpression: _combined,
+    TemporalSubtraction: lambda _: DURATION,
+    functions.Abs: lambda node: _of_branches(node.source_expressions),
+    functions.Mod: lambda node: _of_operator("%%", *map(type_of, operands(node))),
+    functions.Round: _round,
+    functions.Log: lambda _: NUMERIC,
+    **dict.fromkeys((functions.Ceil, functions.Floor, functions.Sign), _numeric_or_float),
+    **dict.fromkeys((functions.Exp, functions.Ln, functions.Power, functions.Sqrt), _numeric_or_float),
+    **dict.fromkeys(TRIGONOMETRIC, lambda _: FLOAT),
+    functions.Extract: lambda node: Type("numeric", 6 if node.lookup_name.lower() in {"epoch", "second"} else 0),
+    TruncBase: _truncated,
+    models.Sum: _sum,
+    **dict.fromkeys((models.Avg, models.StdDev, models.Variance), _mean),
+    **dict.fromkeys((models.Count, functions.Rank, functions.DenseRank, functions.RowNumber), lambda _: BIGINT),
+}

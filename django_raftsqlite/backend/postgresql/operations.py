@@ -1,0 +1,114 @@
+"""The operations of an alias that answers as PostgreSQL does."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections.abc import Callable
+from datetime import datetime
+from functools import partial
+from typing import Any
+
+from django.conf import settings
+from django.db.backends.base.operations import BaseDatabaseOperations
+from django.db.models import Avg, StdDev, Sum, Variance
+from django.db.models.constants import OnConflict
+from django.db.models.expressions import Col
+from django.utils import timezone
+
+from ..operations import DatabaseOperations as PlainOperations
+from .constraints import with_conflict_target
+from .containers import ContainerOperations
+from .converters import converters_of, read_computed, read_decimal
+from .expressions import decimals, float4, types
+from .expressions.casts import as_text
+from .expressions.sql import Rewritten, fill, is_condition, ordinary
+
+
+def _as_stored_uuid(node: Any, compiler: Any) -> Any:
+    return fill("lower(replace({0}, '-', ''))", ordinary(node, compiler))
+
+
+class DatabaseOperations(ContainerOperations, PlainOperations):
+    """The SQL and the conversions of values that differ from those of an alias without the setting."""
+
+    compiler_module = "django_raftsqlite.backend.postgresql.compiler"
+
+    def integer_field_range(self, internal_type):
+        if internal_type.endswith("AutoField"):  # SQLite counts to 64 bits, and each id that it gives must be found
+            return super().integer_field_range(internal_type)
+        return BaseDatabaseOperations.integer_field_range(self, internal_type)
+
+    def adapt_datetimefield_value(self, value):
+        if not settings.USE_TZ and isinstance(value, datetime) and timezone.is_aware(value):
+            # PostgreSQL keeps the instant, and returns it as a local time.
+            value = value.astimezone(settings.TIME_ZONE and timezone.get_default_timezone()).replace(tzinfo=None)
+        return super().adapt_datetimefield_value(value)
+
+    def zone_name(self, name: str | None) -> str | None:
+        """Return a zone's name for Django's SQL functions, which take the name of a fixed "+0200" for 200 hours."""
+        return name and re.sub(r"^([+-]\d\d)(\d\d)$", r"UTC\1:\2", name)
+
+    def _convert_tznames_to_sql(self, tzname):
+        return super()._convert_tznames_to_sql(self.zone_name(tzname))  # type: ignore[misc]
+
+    def adapt_ipaddressfield_value(self, value):
+        if value:
+            ipaddress.ip_address(value)  # raises the ValueError that the application gets with psycopg
+        return super().adapt_ipaddressfield_value(value)
+
+    def on_conflict_suffix_sql(self, fields, on_conflict, update_fields, unique_fields):
+        columns = list(unique_fields)
+        sql = super().on_conflict_suffix_sql(fields, on_conflict, update_fields, columns)
+        return (
+            sql if on_conflict == OnConflict.IGNORE else with_conflict_target(sql, fields, columns, self.connection)
+        )
+
+    def last_executed_query(self, cursor, sql, params):
+        if params is not None and not params:
+            return sql.replace("%%", "%")  # Django would log a statement that cannot be run again
+        return super().last_executed_query(cursor, sql, params)
+
+    def lookup_cast(self, lookup_type, internal_type=None):  # noqa: ARG002 - Django's signature
+        return "pg1_upper(%s)" if lookup_type in {"iexact", "icontains", "istartswith", "iendswith"} else "%s"
+
+    def prep_for_iexact_query(self, x):
+        return x
+
+    def regex_lookup(self, lookup_type):
+        return f"pg1_regex(%s, %s, {lookup_type == 'iregex':d})"
+
+    def prepare_join_on_clause(self, lhs_table, lhs_field, rhs_table, rhs_field):
+        """Join a UUID with its text, as in a generic relation. The joined table's column keeps its index."""
+        lhs, rhs = super().prepare_join_on_clause(lhs_table, lhs_field, rhs_table, rhs_field)
+        kinds = types.type_of_field(lhs_field).kind, types.type_of_field(rhs_field).kind
+        if kinds == ("text", "uuid"):
+            return Rewritten(lhs, _as_stored_uuid), rhs
+        if kinds == ("uuid", "text"):
+            return Rewritten(lhs, as_text), rhs
+        return lhs, rhs
+
+    def check_expression_support(self, expression):
+        # Django takes date_part() of a date for a date, and would refuse its sum.
+        if not isinstance(expression, (Sum, Avg, StdDev, Variance)) or types.type_of(expression) != types.FLOAT:
+            super().check_expression_support(expression)
+
+    def get_db_converters(self, expression):
+        """Return the converters for the type that PostgreSQL would send, whatever type the expression declares."""
+        if type(expression) is Col:
+            return super().get_db_converters(expression)
+        found = types.type_of(expression)
+        if found == types.FLOAT and float4.is_real(expression):
+            return [float4.from_real]
+        if found.kind == "numeric" and decimals.is_computed(expression):
+            return [partial(read_computed, found.places)]
+        if found.kind in {*types.NUMBERS, *types.MOMENTS} and not is_condition(expression):
+            return self.converters_of(found)
+        return super().get_db_converters(expression)
+
+    def converters_of(self, found: types.Type) -> list[Callable[..., Any]]:
+        """Return the converters for a type of numbers or of moments."""
+        return converters_of(found, self)
+
+    def get_decimalfield_converter(self, expression):
+        return partial(read_decimal, types.type_of_field(expression.output_field).places)
