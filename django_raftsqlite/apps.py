@@ -16,7 +16,7 @@ class RaftSQLiteConfig(AppConfig):
         from .backend.web.serving import open_nodes_of_servers  # noqa: PLC0415 - after the settings
         from .backend.web.shared_folders import guard_storages  # noqa: PLC0415
         from .management.local.second_terminal import use_running_cluster  # noqa: PLC0415
-        from .validation import register_checks  # noqa: PLC0415
+        from .ops.validation import register_checks  # noqa: PLC0415
 
         use_running_cluster()
         register_checks()

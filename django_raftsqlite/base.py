@@ -36,8 +36,6 @@ from .backend.postgresql.agreement import check_read, check_write
 from .backend.retrying import check_statement
 from .backend.schema import DatabaseSchemaEditor
 from .backend.web.shared_folders import guard_storages
-from .backups.model_caches import watch_model_caches
-from .checks.refusals import refuse_silent_faults
 from .core.common.interruptions import is_interruption
 from .core.driver.types import text_converter
 from .core.node.api import NodeConfig
@@ -45,7 +43,9 @@ from .core.node.registry import open_node
 from .core.sqlite import forking
 from .core.sqlite.text import cached_if_short, statements
 from .errors import ErrorWrapper, HostLost, Unavailable
-from .validation import DatabaseValidation, register_checks
+from .ops.backups.model_caches import watch_model_caches
+from .ops.checks.refusals import refuse_silent_faults
+from .ops.validation import DatabaseValidation, register_checks
 
 __all__ = ["CursorWrapper", "Database", "DatabaseWrapper", "driver_style"]
 

@@ -17,9 +17,9 @@ from django.db import connections
 from django.db.utils import load_backend
 from django.dispatch import Signal
 
-from .backups.manifest import Manifest
 from .core.node.events import Events, LeaderChanged, MemberChanged, NodeReady
 from .core.node.integrity.suspect import Difference
+from .ops.backups.manifest import Manifest
 
 if TYPE_CHECKING:
     from django.db.models import Model

@@ -79,7 +79,7 @@ def in_a_process(function: Callable[..., Any], *arguments: Any) -> Any:
 
 def backup(file: Path, settings: Settings) -> Figures:
     """Take one."""
-    from django_raftsqlite.backups.taking import take_backup
+    from django_raftsqlite.ops.backups.taking import take_backup
 
     config, place = _open(file, settings)
     return _measured(lambda: take_backup("default", config, place))
@@ -87,9 +87,9 @@ def backup(file: Path, settings: Settings) -> Figures:
 
 def restore(file: Path, settings: Settings) -> Figures:
     """Put the newest one back."""
-    from django_raftsqlite.backups.keeping import find_backups
-    from django_raftsqlite.backups.restoring import fetch_backup, from_fetched
     from django_raftsqlite.core.common.progress import SILENT
+    from django_raftsqlite.ops.backups.keeping import find_backups
+    from django_raftsqlite.ops.backups.restoring import fetch_backup, from_fetched
 
     config, place = _open(file, settings)
 
@@ -106,7 +106,7 @@ def _open(file: Path, settings: Settings) -> tuple[NodeConfig, Any]:
     """Return a group of one, and the place of its backups."""
     from django.core.files.storage import storages
 
-    from django_raftsqlite.backups.places import StoragePlace
+    from django_raftsqlite.ops.backups.places import StoragePlace
 
     return _open_node(file), StoragePlace(storages.create_storage(settings), "raftsqlite/default", "the store")
 

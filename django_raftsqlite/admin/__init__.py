@@ -26,8 +26,8 @@ from ..backend.web.access import VIEW as MAY_LOOK
 from ..core.node.status_types import NodeStatus, TransactionStatus
 from ..models import Raft
 from ..ops.leaderless import needs_no_leader, offers_login
+from ..ops.verdict import Verdict, judge
 from ..status import aliases, node_figures, node_status
-from ..verdict import Verdict, judge
 from .actions import ACTIONS, Action, ActionFailed
 from .picture import Picture, broken, picture
 

@@ -12,10 +12,10 @@ from django.db import connections
 
 from ..backend.configuration import configure
 from ..backend.configuration.following import with_followers
-from ..backups.places import storage_place
-from ..backups.taking import BackupFailed, take_backup
 from ..core.node.status_types import MemberStatus, NodeStatus
-from ..machines import change_machine
+from ..ops.backups.places import storage_place
+from ..ops.backups.taking import BackupFailed, take_backup
+from ..ops.machines import change_machine
 from ..status import node_of, votes
 
 logger = logging.getLogger("django_raftsqlite.admin")

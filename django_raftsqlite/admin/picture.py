@@ -17,7 +17,7 @@ from ..core.node.status_types import (
     RecentPoint,
     SpaceStatus,
 )
-from ..verdict import Finding, Verdict, judge
+from ..ops.verdict import Finding, Verdict, judge
 from .charts import Chart, latency, writes, writes_per_second
 
 

@@ -20,12 +20,12 @@ from django.http import FileResponse, HttpRequest, HttpResponse
 from django.http.response import HttpResponseBase
 
 from ..backend.gateway import Gateway, NodeConfig
-from ..backups.restoring import RestoreFailed
-from ..backups.taking import BackupFailed
 from ..core.common.clock import monotonic
 from ..core.common.interruptions import InternalTimeoutError, raise_if_interruption
 from ..core.exceptions import CommitOutcomeUnknown, OperationalError, Unavailable
 from ..core.sqlite.file.copying import NoSpace
+from ..ops.backups.restoring import RestoreFailed
+from ..ops.backups.taking import BackupFailed
 from .addresses import Advertised, urls_of
 from .answers import OUTAGES, StatementOutcome, encode, encode_in_pieces, explain, logged, result_of
 from .bodies import Body, read_body, read_rest

@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import IO
 
 from ..backend.gateway import PREFIX, Gateway, SQLiteConnection
-from ..backups.places import BLOCK, Folder
-from ..backups.restoring import from_file
-from ..backups.taking import scratch_folder, take_backup
 from ..core.sqlite.file.copying import need_space
 from ..core.sqlite.text import quoted
+from ..ops.backups.places import BLOCK, Folder
+from ..ops.backups.restoring import from_file
+from ..ops.backups.taking import scratch_folder, take_backup
 from .bodies import Stream
 from .credentials import Hidden, needs_permission
 from .dumps import dump

@@ -14,9 +14,9 @@ from typing import NamedTuple
 import apsw
 
 from ..backend.gateway import DatabaseFile, Gateway, from_reader
-from ..backups.taking import scratch_folder
 from ..core.common.files import text_of
 from ..core.sqlite.text import statements, tokens, traits
+from ..ops.backups.taking import scratch_folder
 from .dumps import dump
 from .limits import MAX_READ_SECONDS, MOST_BODY, Refused
 from .parsing import BadRequest, ClientStatement, checked

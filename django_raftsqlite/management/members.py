@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import ExitStack
 
-from ..machines import change_machine, follower_address
+from ..ops.machines import change_machine, follower_address
 from .arguments import check_address
 from .context import Context, command_errors
 

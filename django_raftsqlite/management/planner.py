@@ -10,8 +10,8 @@ from django.core.management.base import CommandError
 from django.db import Error
 
 from ..core.sqlite.determinism.connections import open_reader
+from ..ops.verdict import Finding
 from ..statistics import analyze, outdated_tables
-from ..verdict import Finding
 from .context import Context
 
 

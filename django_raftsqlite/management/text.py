@@ -21,8 +21,8 @@ from ..core.node.status_types import (
     SnapshotsStatus,
     VerificationStatus,
 )
+from ..ops.verdict import Verdict
 from ..status import votes
-from ..verdict import Verdict
 
 FAR_SECONDS = 0.005
 """The shortest round trip that the status mentions."""

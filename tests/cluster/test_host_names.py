@@ -15,7 +15,7 @@ from django_raftsqlite.core.node.api import NodeConfig
 from django_raftsqlite.core.node.registry import close_node, open_node
 from django_raftsqlite.core.raft.config import RaftConfig
 from django_raftsqlite.core.raft.net import transport
-from django_raftsqlite.verdict import findings_of
+from django_raftsqlite.ops.verdict import findings_of
 from tests.support.endpoints import SECRET, Endpoint, joined
 from tests.support.nodes import eventually
 from tests.support.ports import free_ports

@@ -25,7 +25,7 @@ from django_raftsqlite.core.node.start.startup import raft_config
 from django_raftsqlite.core.raft.member.bootstrap import record_settings
 from django_raftsqlite.management.init.certificates import init_authority, issue_certificate
 from django_raftsqlite.management.text import render
-from django_raftsqlite.verdict import findings_of
+from django_raftsqlite.ops.verdict import findings_of
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, statement
 from tests.support.ports import free_ports
 

@@ -13,20 +13,20 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.backups.archived_log import Log, UnreachableTarget, prune_archive
-from django_raftsqlite.backups.drill import Drill
-from django_raftsqlite.backups.keeping import find_backups
-from django_raftsqlite.backups.manifest import SUFFIX, Manifest
-from django_raftsqlite.backups.ownership import Owner, owner_of
-from django_raftsqlite.backups.places import Folder
-from django_raftsqlite.backups.point_in_time import Kept, Reached, Target, replay
-from django_raftsqlite.backups.restoring import RestoreFailed, fetch_backup, from_fetched
-from django_raftsqlite.backups.taking import take_backup
 from django_raftsqlite.core.common.progress import SILENT
 from django_raftsqlite.core.exceptions import WriteAborted
 from django_raftsqlite.core.node.api import ArchiveConfig
 from django_raftsqlite.core.node.log import archive
 from django_raftsqlite.core.node.registry import close_node
+from django_raftsqlite.ops.backups.archived_log import Log, UnreachableTarget, prune_archive
+from django_raftsqlite.ops.backups.drill import Drill
+from django_raftsqlite.ops.backups.keeping import find_backups
+from django_raftsqlite.ops.backups.manifest import SUFFIX, Manifest
+from django_raftsqlite.ops.backups.ownership import Owner, owner_of
+from django_raftsqlite.ops.backups.places import Folder
+from django_raftsqlite.ops.backups.point_in_time import Kept, Reached, Target, replay
+from django_raftsqlite.ops.backups.restoring import RestoreFailed, fetch_backup, from_fetched
+from django_raftsqlite.ops.backups.taking import take_backup
 from tests.support import poison
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 from tests.support.seeds import choose_seed
@@ -302,11 +302,11 @@ def test_a_backup_that_the_entries_do_not_lead_to_is_found(
     assert first is not None
     write(trio.nodes[0], "INSERT INTO t (x) VALUES (2)")
     archived(trio)
-    from django_raftsqlite.backups import point_in_time
+    from django_raftsqlite.ops.backups import point_in_time
 
     log = Log(place, second.archive or "", manifests(place))
     path = tmp_path / "then"
-    from django_raftsqlite.backups.keeping import fetch
+    from django_raftsqlite.ops.backups.keeping import fetch
 
     fetch(place, first, path)
     with pytest.raises(UnreachableTarget, match=f"differs from log index {second.index} on"):

@@ -7,9 +7,6 @@ from dataclasses import replace
 import apsw
 import pytest
 
-from django_raftsqlite.backups.places import Folder
-from django_raftsqlite.backups.point_in_time import NEWEST, Kept, replay
-from django_raftsqlite.backups.taking import BackupFailed, take_backup
 from django_raftsqlite.core.exceptions import OperationalError
 from django_raftsqlite.core.node import host
 from django_raftsqlite.core.node.api import ArchiveConfig
@@ -18,6 +15,9 @@ from django_raftsqlite.core.node.registry import close_node
 from django_raftsqlite.core.sqlite.file.copying import Layout
 from django_raftsqlite.core.sqlite.replay import indexes
 from django_raftsqlite.core.sqlite.replay.restoring import UnfitFile, prepare
+from django_raftsqlite.ops.backups.places import Folder
+from django_raftsqlite.ops.backups.point_in_time import NEWEST, Kept, replay
+from django_raftsqlite.ops.backups.taking import BackupFailed, take_backup
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 
 SCHEMA = (

@@ -12,7 +12,6 @@ from typing import Any
 import msgpack
 from hypothesis import strategies as st
 
-from django_raftsqlite.backups.manifest import Manifest, ManifestError, decode_manifest
 from django_raftsqlite.core.raft.engine.filter import _FIELDS, ProtocolViolation, validated
 from django_raftsqlite.core.raft.net.frames import MAX_HELLO, FrameDecoder, FrameEncoder, FrameError
 from django_raftsqlite.core.raft.net.handshake import Handshake, HandshakeError, Identity
@@ -37,6 +36,7 @@ from django_raftsqlite.core.sqlite.entry import (
 from django_raftsqlite.core.sqlite.errors import MalformedEntry
 from django_raftsqlite.core.sqlite.replay.parts import decode_part, decode_parted
 from django_raftsqlite.core.sqlite.replay.restoring import decode_restore
+from django_raftsqlite.ops.backups.manifest import Manifest, ManifestError, decode_manifest
 from tests.fuzz.fuzzing import JUNK, damage_bytes, fuzz, values
 from tests.support.entries import encode_transaction
 

@@ -48,7 +48,7 @@ from django.core.files.storage import default_storage as files
 from django.core.management import CommandError, call_command
 from django.db import connection
 from django_raftsqlite import node_status
-from django_raftsqlite.backups import archived_log
+from django_raftsqlite.ops.backups import archived_log
 from store.models import *
 archived_log.POLL_SECONDS = 0.05
 

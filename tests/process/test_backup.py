@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.backups.archived_log import Log
-from django_raftsqlite.backups.keeping import fetch, find_backups
-from django_raftsqlite.backups.places import Folder
+from django_raftsqlite.ops.backups.archived_log import Log
+from django_raftsqlite.ops.backups.keeping import fetch, find_backups
+from django_raftsqlite.ops.backups.places import Folder
 from tests.support.printing import Printing
 
 from .chaos import Chaos

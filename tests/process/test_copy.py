@@ -35,7 +35,7 @@ def started(tmp_path_factory):
         for alias in ("default", "pg", "plain", "master", "berlin"):
             site(f"call_command('migrate', database={alias!r}, run_syncdb=True, verbosity=0)")
         site("from tests.process.copied.models import *", "from unittest import mock", "fill('master')")
-        site("from django_raftsqlite.copying import copy as copying, engines", "0")
+        site("from django_raftsqlite.ops.copying import copy as copying, engines", "0")
         run(site, "master", "UPDATE auth_permission SET id = id + 1000")
         yield site
 

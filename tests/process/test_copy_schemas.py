@@ -39,7 +39,7 @@ def started(tmp_path_factory, database):
     folder = tmp_path_factory.mktemp("schemas")
     with RunningStore(folder, directory(folder / "kept"), f"DATABASES['pg'] = {database}{SETTINGS}") as site:
         site("from tests.process.arriving.models import *", "from unittest import mock", "migrate()")
-        site("from django.test import override_settings", "from django_raftsqlite.copying import engines", "0")
+        site("from django.test import override_settings", "from django_raftsqlite.ops.copying import engines", "0")
         yield site
 
 
@@ -134,7 +134,7 @@ def test_rows_are_committed_without_autocommit_and_no_other_table_or_sequence_su
 def test_rows_that_are_lost_at_the_commit_are_noticed(site):
     site.raft(IN)
     site(
-        "from django_raftsqlite.copying.copy import Copy",
+        "from django_raftsqlite.ops.copying.copy import Copy",
         "def run(copy, *arguments, run=Copy.run, **options):",
         "    run(copy, *arguments, **options)",
         "    sql('pg', 'DELETE FROM arriving_refund')",

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.backups.keeping import find_backups
-from django_raftsqlite.backups.places import Folder
+from django_raftsqlite.ops.backups.keeping import find_backups
+from django_raftsqlite.ops.backups.places import Folder
 from tests.support.sites import Site
 
 SETTINGS = """

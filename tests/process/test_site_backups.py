@@ -86,7 +86,7 @@ def test_a_restore_waits_for_the_archive_or_refuses(tmp_path, kept):
         site.raft(f"restore --to {site('now()')} --yes")
         assert site("photos()") == {"Anna": "of Anna"}
         site(
-            "from django_raftsqlite.backups.places import StoragePlace",
+            "from django_raftsqlite.ops.backups.places import StoragePlace",
             "StoragePlace.write = lambda *_: 1 / 0",
             "order('Bert', 'b.jpg')",
         )
@@ -231,7 +231,7 @@ def test_a_damaged_backup_is_replaced_by_the_one_before_and_the_archive(site, ke
 def test_a_backup_leaves_the_node_its_reserve(site, kept):
     site(
         "import os, pathlib, shutil",
-        "from django_raftsqlite.backups.taking import RESERVE_BYTES",
+        "from django_raftsqlite.ops.backups.taking import RESERVE_BYTES",
         "from django_raftsqlite.core.sqlite.file import copying",
         "from types import SimpleNamespace",
         "connection.cursor().execute('CREATE TABLE noise AS SELECT randomblob(6000000)')",

@@ -19,8 +19,8 @@ from django.db.models.functions import Upper
 
 from django_raftsqlite.backend.gateway import Gateway
 from django_raftsqlite.backend.postgresql.inverted import catalog, maintenance, narrowing, pending_list
-from django_raftsqlite.backups.restoring import RestoreFailed, from_file
 from django_raftsqlite.core import exceptions
+from django_raftsqlite.ops.backups.restoring import RestoreFailed, from_file
 
 SMALL = [
     (pending_list, "FEW_PENDING", 2),

@@ -16,7 +16,7 @@ from django.db.utils import ConnectionHandler
 from django.test.utils import override_settings
 
 from django_raftsqlite.core.node.registry import close_nodes
-from django_raftsqlite.validation import check_settings
+from django_raftsqlite.ops.validation import check_settings
 from tests.support.projects import block, command
 
 once = pytest.mark.parametrize("site", ["without migrations"], indirect=True)

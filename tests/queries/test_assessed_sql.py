@@ -11,9 +11,9 @@ from uuid import UUID
 import pytest
 from django.db import connection, models
 
-from django_raftsqlite.assessing.dialect import RULES, Dialect
-from django_raftsqlite.assessing.raw_sql import RawSql, Shape
 from django_raftsqlite.backend.configuration.sql import register_django_functions
+from django_raftsqlite.ops.assessing.dialect import RULES, Dialect
+from django_raftsqlite.ops.assessing.raw_sql import RawSql, Shape
 
 from .databases import rolled_back
 

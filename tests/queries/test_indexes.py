@@ -35,12 +35,12 @@ from django_raftsqlite.backend.postgresql.inverted import (
     pending_list,
 )
 from django_raftsqlite.backend.postgresql.inverted.declarations import is_served
-from django_raftsqlite.backups.restoring import from_file
 from django_raftsqlite.core.common.progress import Progress
 from django_raftsqlite.core.common.protocols import NEWEST
 from django_raftsqlite.core.exceptions import TransactionConflict
 from django_raftsqlite.core.sqlite.service_tables import INVERTED
 from django_raftsqlite.http.dumps import dump
+from django_raftsqlite.ops.backups.restoring import from_file
 from tests.process.cluster import wait_until
 from tests.support.deadlines import scaled
 from tests.support.seeds import SOAK, choose_seed

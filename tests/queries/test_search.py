@@ -19,8 +19,8 @@ from django.db.models.functions import Cast, Round
 from django.test.utils import CaptureQueriesContext
 
 from django_raftsqlite.backend.functions.search import configurations, vectors
-from django_raftsqlite.checks import contrib
 from django_raftsqlite.core.sqlite.determinism import stemmer
+from django_raftsqlite.ops.checks import contrib
 from tests.support import search_comparison
 
 from .databases import answer_of, as_default

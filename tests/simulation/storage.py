@@ -10,9 +10,9 @@ from typing import IO, TYPE_CHECKING, Any
 
 import apsw
 
-from django_raftsqlite.backups.archived_log import Log
 from django_raftsqlite.core.node.log.archive_segments import BadSegment, SegmentName, decode_segment, parse_name
 from django_raftsqlite.core.sqlite.replay.machine import StateMachine
+from django_raftsqlite.ops.backups.archived_log import Log
 
 from .checks import hash_payload
 from .world import Process, Violation

@@ -11,7 +11,7 @@ from django_raftsqlite.core.exceptions import Unavailable
 from django_raftsqlite.core.node.cluster.member_reports import MemberReports
 from django_raftsqlite.core.node.disk_space import MIB, Budget, DiskSpace
 from django_raftsqlite.core.sqlite import free_space
-from django_raftsqlite.verdict import findings_of
+from django_raftsqlite.ops.verdict import findings_of
 
 from .scripted import scripted
 

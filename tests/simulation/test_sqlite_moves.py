@@ -11,8 +11,8 @@ from django_raftsqlite.core.node.apply import attempts, sqlite_move
 from django_raftsqlite.core.node.apply.confirmation import REPEATED_SECONDS, Confirmation
 from django_raftsqlite.core.node.integrity import divergence
 from django_raftsqlite.core.node.log.retention import Maintenance
+from django_raftsqlite.ops.verdict import findings_of
 from django_raftsqlite.status import Demands, obstacles
-from django_raftsqlite.verdict import findings_of
 
 from .scenario import Fault, for_versions
 from .scripted import scripted

@@ -5,9 +5,9 @@ from __future__ import annotations
 import io
 from unittest.mock import patch
 
-from django_raftsqlite.backups.manifest import Manifest
 from django_raftsqlite.core.node.api import NodeConfig
 from django_raftsqlite.management.commands import raft
+from django_raftsqlite.ops.backups.manifest import Manifest
 
 MANIFEST = Manifest(
     file="default-20261120T140300Z-7-aaaa.sqlite3",

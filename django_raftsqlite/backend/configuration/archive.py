@@ -8,12 +8,12 @@ from pathlib import Path
 
 from django.conf import settings
 
-from ...backups.archived_log import unopened_in_archive
-from ...backups.places import OpenStorage
-from ...backups.taking import back_up_after_switch
 from ...core.common.encryption import NO_KEY, KeyFile
 from ...core.common.wording import kind, listed, suggest
 from ...core.node.api import ArchiveConfig
+from ...ops.backups.archived_log import unopened_in_archive
+from ...ops.backups.places import OpenStorage
+from ...ops.backups.taking import back_up_after_switch
 from .given import Given
 
 KEYS = ("storage", "interval", "hold", "key")

@@ -15,19 +15,19 @@ from django.core.management.base import CommandError
 from django.db import DatabaseError
 from django.utils.timezone import get_default_timezone
 
-from ...backups.archived_log import prune_archive
-from ...backups.keeping import NoBackup, find_backups, prune
-from ...backups.manifest import Manifest
-from ...backups.ownership import Owner, OwnerDescription, owner_of
-from ...backups.places import Folder, Place, PlaceError, storage_place
-from ...backups.restoring import TIMEOUT_SECONDS, Ready, RestoreFailed, is_empty
-from ...backups.taking import BackupFailed
-from ...backups.times import parse_recovery_target
 from ...cache.restores import caches_to_empty, empty_caches
-from ...checks.compatibility import mismatches
 from ...core.common.encryption import UnusableKey
 from ...core.common.progress import Progress
 from ...core.exceptions import Error
+from ...ops.backups.archived_log import prune_archive
+from ...ops.backups.keeping import NoBackup, find_backups, prune
+from ...ops.backups.manifest import Manifest
+from ...ops.backups.ownership import Owner, OwnerDescription, owner_of
+from ...ops.backups.places import Folder, Place, PlaceError, storage_place
+from ...ops.backups.restoring import TIMEOUT_SECONDS, Ready, RestoreFailed, is_empty
+from ...ops.backups.taking import BackupFailed
+from ...ops.backups.times import parse_recovery_target
+from ...ops.checks.compatibility import mismatches
 from ...storage.history import group_storages
 from ..arguments import add_timeout
 from ..context import Context

@@ -10,12 +10,12 @@ from datetime import UTC, datetime, timedelta
 from django.core.management.base import CommandError
 from django.db import Error
 
-from ...backups.drill import Drill, Passed
-from ...backups.keeping import STAMP, find_backups
-from ...backups.places import Place
 from ...core.common import files, wording
 from ...core.node.log.archive_watch import drill_note
 from ...locks import lock
+from ...ops.backups.drill import Drill, Passed
+from ...ops.backups.keeping import STAMP, find_backups
+from ...ops.backups.places import Place
 from ..context import Context
 from .backups import backup_errors, owner_for, progress_for
 from .nightly import LOCK_WAIT_SECONDS, archived_aliases

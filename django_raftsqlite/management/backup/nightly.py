@@ -11,13 +11,13 @@ from django.db import Error
 from django.utils import timezone
 
 from ...backend.configuration.following import with_followers
-from ...backups.keeping import find_backups
-from ...backups.manifest import Manifest
-from ...backups.ownership import Owner, OwnerDescription
-from ...backups.places import Place
-from ...backups.restoring import is_empty
-from ...backups.taking import BackupFailed, take_backup
 from ...locks import lock
+from ...ops.backups.keeping import find_backups
+from ...ops.backups.manifest import Manifest
+from ...ops.backups.ownership import Owner, OwnerDescription
+from ...ops.backups.places import Place
+from ...ops.backups.restoring import is_empty
+from ...ops.backups.taking import BackupFailed, take_backup
 from ...signals import send_backup_finished
 from ...statistics import analyze
 from ...status import aliases, node_of

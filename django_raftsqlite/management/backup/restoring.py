@@ -11,16 +11,16 @@ import apsw
 from django.core.management.base import CommandError
 from django.db import DatabaseError
 
-from ...backups.manifest import Manifest
-from ...backups.ownership import record_source
-from ...backups.point_in_time import NEWEST, Target, written
-from ...backups.restoring import Ready, RestoreFailed, catch_up, from_fetched, restore_errors
 from ...core.common.protocols import KEPT_COUNTERS_SINCE
 from ...core.exceptions import NotSupportedError
 from ...core.node.log.archive_keys import require_plain
 from ...core.node.registry import open_node
 from ...core.sqlite.determinism.connections import open_for_inspection
 from ...core.sqlite.replay.restoring import keep_counters, read_counters
+from ...ops.backups.manifest import Manifest
+from ...ops.backups.ownership import record_source
+from ...ops.backups.point_in_time import NEWEST, Target, written
+from ...ops.backups.restoring import Ready, RestoreFailed, catch_up, from_fetched, restore_errors
 from ...status import aliases
 from ...storage import GroupStorage
 from ...storage.database import check_alias

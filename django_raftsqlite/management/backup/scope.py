@@ -11,11 +11,11 @@ from typing import cast
 from django.core.management.base import CommandError
 
 from ...backend.configuration.purposes import only_caches
-from ...backups.manifest import SUFFIX
-from ...backups.places import Folder, Place
 from ...core.common.encryption import KeyFile
 from ...core.node.log.archive_segments import ROOT
 from ...core.sqlite.file.recognition import explain_non_database
+from ...ops.backups.manifest import SUFFIX
+from ...ops.backups.places import Folder, Place
 from ...status import aliases
 from ..context import Context, configuration_of
 from .backups import named_path, stored_place

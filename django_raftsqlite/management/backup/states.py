@@ -14,17 +14,17 @@ import apsw
 from django.core.management.base import CommandError
 from django.db import DEFAULT_DB_ALIAS
 
-from ...backups.archived_log import End, UnreachableTarget, upload_seconds
-from ...backups.keeping import DamagedBackup, Found, choose, find_backups, is_begun_before
-from ...backups.manifest import Manifest
-from ...backups.ownership import Owner, OwnerDescription
-from ...backups.places import Place
-from ...backups.point_in_time import NEWEST, Kept, Target, replay, time_of, written
-from ...backups.restoring import TIMEOUT_SECONDS, fetch_backup
 from ...core.common.encryption import UnusableKey
 from ...core.common.properties import cached_property
 from ...core.common.wording import seconds
 from ...core.node.registry import hosted_status, open_node
+from ...ops.backups.archived_log import End, UnreachableTarget, upload_seconds
+from ...ops.backups.keeping import DamagedBackup, Found, choose, find_backups, is_begun_before
+from ...ops.backups.manifest import Manifest
+from ...ops.backups.ownership import Owner, OwnerDescription
+from ...ops.backups.places import Place
+from ...ops.backups.point_in_time import NEWEST, Kept, Target, replay, time_of, written
+from ...ops.backups.restoring import TIMEOUT_SECONDS, fetch_backup
 from ..context import Context
 from .backups import owner_for, progress_for
 from .scope import archive_beside, key_for, source

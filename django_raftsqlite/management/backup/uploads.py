@@ -10,8 +10,8 @@ from django.core.management.base import CommandError
 from django.db import DEFAULT_DB_ALIAS, DatabaseError
 
 from ...backend.configuration.following import followed_by
-from ...backups.point_in_time import written
 from ...core.common.wording import seconds
+from ...ops.backups.point_in_time import written
 from ...storage import GroupStorage
 from ...storage.history import History, group_storages, names_in_rows
 from ...storage.store import TABLES

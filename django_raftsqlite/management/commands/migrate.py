@@ -17,9 +17,9 @@ from django.db import DEFAULT_DB_ALIAS, Error, connections
 from ...backend.migrating.advice import advice_for, announcer
 from ...backend.migrating.skipping import skipped_in
 from ...backend.postgresql.marker import look_up, stored_compatibility
-from ...checks.migrations import before_migrating, of_tables
 from ...core.common.progress import Progress
 from ...core.common.wording import escape_unencodable
+from ...ops.checks.migrations import before_migrating, of_tables
 from ...ops.migration_lock import WAIT_SECONDS, turn_of_command
 from ..context import Context
 from ..planner import update_statistics

@@ -21,7 +21,6 @@ from django.db import connections
 from django.utils.autoreload import get_child_arguments
 from django.utils.termcolors import colorize
 
-from ...assessing.sources import shown
 from ...backend.configuration import configure
 from ...backend.configuration.environment import MERGED, environment_variable, merge, read_environment
 from ...backend.configuration.following import followed_by
@@ -32,6 +31,7 @@ from ...core.common.wording import escape_unencodable
 from ...core.exceptions import OperationalError
 from ...core.node.api import NodeConfig
 from ...core.node.registry import hosted_status
+from ...ops.assessing.sources import shown
 from ...status import aliases as our_aliases
 from ..context import command_errors
 from ..local.cluster import LOOPBACK, ClusterError, PlannedNode, plan_cluster, require_free_ports

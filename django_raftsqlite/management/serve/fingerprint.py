@@ -16,10 +16,10 @@ import django
 from django.conf import settings
 from django.db import connections
 
-from ...backups.places import OpenStorage
 from ...core.common.unhooked import UnhookedConnection
 from ...core.sqlite.determinism.functions import FunctionRegistry, Registrar
 from ...core.sqlite.determinism.stemmer import stemmer_version
+from ...ops.backups.places import OpenStorage
 from ...status import aliases
 from ..context import configuration_of
 

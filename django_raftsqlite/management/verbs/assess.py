@@ -13,14 +13,14 @@ from django.conf import settings
 from django.core.management.base import CommandError
 from django.db import DEFAULT_DB_ALIAS, connections
 
-from ...assessing.sources import shown
 from ...backend.configuration.setups import POSTGRESQL_OPTIONS, postgresql_setup, sqlite_setup
+from ...ops.assessing.sources import shown
 from ...status import aliases
 from ..arguments import Verbs, add_settings
 from ..context import Context
 
 if TYPE_CHECKING:
-    from ...assessing.assessment import Assessment, Finding
+    from ...ops.assessment import Assessment, Finding
 
 
 def add(verbs: Verbs) -> None:
@@ -42,8 +42,8 @@ def add(verbs: Verbs) -> None:
 
 def run(context: Context) -> None:
     """Print the findings, what could not be seen, and the settings."""
-    from ...assessing.assessment import Assessment  # noqa: PLC0415 - other verbs need none of it
     from ...backend.migrating.trial import try_migrations  # noqa: PLC0415
+    from ...ops.assessment import Assessment  # noqa: PLC0415 - other verbs need none of it
 
     more = [path for each in context.options["more"] for path in _paths(each)]
     # The trial comes first, since a migration may ask for the vendor when it is imported.

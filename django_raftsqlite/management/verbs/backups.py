@@ -9,11 +9,11 @@ from typing import Any
 
 from django.core.management.base import CommandError
 
-from ...backups.archived_log import plain_segments, unopened
-from ...backups.keeping import Found, adopt, find_backups
-from ...backups.places import Place
 from ...core.common.encryption import FIND_KEY
 from ...core.node.registry import open_node
+from ...ops.backups.archived_log import plain_segments, unopened
+from ...ops.backups.keeping import Found, adopt, find_backups
+from ...ops.backups.places import Place
 from ..arguments import ARCHIVED, Verbs, add_database, add_format
 from ..backup.backups import add_storage, backup_errors, owner_for
 from ..backup.scope import covered, for_each, names_place, source, tell_left_out

@@ -5,7 +5,7 @@ from __future__ import annotations
 from argparse import ArgumentTypeError
 from datetime import timedelta
 
-from ...backups.times import parse_duration
+from ...ops.backups.times import parse_duration
 from ..arguments import ARCHIVED, Verbs, add_database
 from ..backup.backups import add_storage
 from ..backup.drills import MAX_AGE, drill, has_nothing_to_restore

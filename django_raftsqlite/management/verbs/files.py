@@ -13,7 +13,7 @@ from django.core.management.base import CommandError
 from django.db import DatabaseError
 from django.utils.timezone import get_default_timezone
 
-from ...backups.times import parse_recovery_target
+from ...ops.backups.times import parse_recovery_target
 from ...storage.backend import group_storage
 from ...storage.store import Store
 from ...storage.transfer import Transfer

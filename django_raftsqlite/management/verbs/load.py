@@ -7,7 +7,7 @@ from pathlib import Path
 
 from django.core.management.base import CommandError
 
-from ...backups.restoring import from_file
+from ...ops.backups.restoring import from_file
 from ..arguments import Verbs, add_database
 from ..backup.backups import Replacement, add_replacing, backup_errors, named_path, progress_for, replace_contents
 from ..backup.scope import with_data

@@ -19,16 +19,16 @@ from django.db import DatabaseError, connections, router, transaction
 from ...backend.gateway import gateway
 from ...backend.gateway.connections import serializable
 from ...backend.postgresql.marker import MARKER
-from ...backups.exporting import export
-from ...backups.lost_rows import LostRows
-from ...backups.migrations import migrations_between
-from ...backups.point_in_time import Target, written
-from ...backups.restoring import catch_up
-from ...backups.rows import PAST, Past, Row, opened
-from ...backups.taking import scratch_folder
 from ...core.sqlite.determinism.connections import open_for_inspection
 from ...core.sqlite.replay.restoring import read_counters
 from ...core.sqlite.tables import LAST_LOAD, load_number
+from ...ops.backups.exporting import export
+from ...ops.backups.lost_rows import LostRows
+from ...ops.backups.migrations import migrations_between
+from ...ops.backups.point_in_time import Target, written
+from ...ops.backups.restoring import catch_up
+from ...ops.backups.rows import PAST, Past, Row, opened
+from ...ops.backups.taking import scratch_folder
 from ...storage import GroupStorage
 from ...storage.history import History, file_fields
 from ...storage.store import clean_name

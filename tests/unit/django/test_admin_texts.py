@@ -11,7 +11,7 @@ from django.test import override_settings
 from django_raftsqlite.admin.charts import nice, path
 from django_raftsqlite.admin.picture import picture
 from django_raftsqlite.core.common.wording import rate, seconds, size
-from django_raftsqlite.verdict import judge
+from django_raftsqlite.ops.verdict import judge
 
 NOW = 1_800_000_000.0
 PEERS = ["10.0.0.1:7100", "10.0.0.2:7100", "10.0.0.3:7100"]

@@ -8,12 +8,12 @@ from textwrap import dedent
 
 import pytest
 
-from django_raftsqlite.assessing.comparisons import Guards, Unused, changed_comparisons
-from django_raftsqlite.assessing.dialect import Dialect
-from django_raftsqlite.assessing.raw_sql import fallbacks, raw_sql
-from django_raftsqlite.assessing.sources import Source
 from django_raftsqlite.backend.configuration.setups import postgresql_setup, sqlite_setup
 from django_raftsqlite.backend.configuration.sql import register_django_functions
+from django_raftsqlite.ops.assessing.comparisons import Guards, Unused, changed_comparisons
+from django_raftsqlite.ops.assessing.dialect import Dialect
+from django_raftsqlite.ops.assessing.raw_sql import fallbacks, raw_sql
+from django_raftsqlite.ops.assessing.sources import Source
 from tests.support.pages import setups
 from tests.support.sites import Site
 

@@ -16,18 +16,18 @@ from unittest.mock import DEFAULT, patch
 import pytest
 from django.core.management.base import CommandError
 
-from django_raftsqlite.backups import archived_log
-from django_raftsqlite.backups.archived_log import Log
-from django_raftsqlite.backups.keeping import find_backups, prune
-from django_raftsqlite.backups.manifest import Manifest
-from django_raftsqlite.backups.ownership import Owner
-from django_raftsqlite.backups.places import Folder, PlaceError
-from django_raftsqlite.backups.taking import take_backup
 from django_raftsqlite.core.node.api import ArchiveConfig, NodeConfig
 from django_raftsqlite.core.node.log.archive_segments import encode_segment
 from django_raftsqlite.core.node.registry import close_node, open_node
 from django_raftsqlite.management.commands import raft
 from django_raftsqlite.management.verbs import backup
+from django_raftsqlite.ops.backups import archived_log
+from django_raftsqlite.ops.backups.archived_log import Log
+from django_raftsqlite.ops.backups.keeping import find_backups, prune
+from django_raftsqlite.ops.backups.manifest import Manifest
+from django_raftsqlite.ops.backups.ownership import Owner
+from django_raftsqlite.ops.backups.places import Folder, PlaceError
+from django_raftsqlite.ops.backups.taking import take_backup
 from django_raftsqlite.signals import backup_finished
 from tests.support.nodes import eventually, read, write
 

@@ -23,17 +23,17 @@ from django.core.management.base import CommandError
 from hypothesis import given
 from hypothesis import strategies as st
 
-from django_raftsqlite.backups import keeping, restoring, taking
-from django_raftsqlite.backups.keeping import NoBackup, choose, find_backups, prune
-from django_raftsqlite.backups.manifest import Manifest, ManifestError, decode_manifest
-from django_raftsqlite.backups.ownership import Owner
-from django_raftsqlite.backups.places import Folder, Place, PlaceError, StoragePlace, check_kept
-from django_raftsqlite.backups.taking import BackupFailed, take_backup
 from django_raftsqlite.core.common.progress import Progress
 from django_raftsqlite.core.node.api import ArchiveConfig, NodeConfig
 from django_raftsqlite.core.node.process import ProcessNode
 from django_raftsqlite.core.node.registry import close_node, open_node
 from django_raftsqlite.core.node.telemetry.measures import read_last_backup
+from django_raftsqlite.ops.backups import keeping, restoring, taking
+from django_raftsqlite.ops.backups.keeping import NoBackup, choose, find_backups, prune
+from django_raftsqlite.ops.backups.manifest import Manifest, ManifestError, decode_manifest
+from django_raftsqlite.ops.backups.ownership import Owner
+from django_raftsqlite.ops.backups.places import Folder, Place, PlaceError, StoragePlace, check_kept
+from django_raftsqlite.ops.backups.taking import BackupFailed, take_backup
 from django_raftsqlite.signals import backup_finished
 from tests.support.backups import MANIFEST, command
 from tests.support.nodes import read, write
@@ -43,7 +43,7 @@ import contextlib, pathlib, sys, types
 from django.conf import settings
 settings.configure()
 from django.core.files.storage import FileSystemStorage
-from django_raftsqlite.backups import places, taking
+from django_raftsqlite.ops.backups import places, taking
 folder, kind, wanted = pathlib.Path(sys.argv[1]), *sys.argv[2:]
 config = taking.NodeConfig(name=folder / "node/db.sqlite3", address="localhost", peers=("localhost",), durable=False)
 storage = places.StoragePlace(FileSystemStorage(folder), "kept", "a storage")

@@ -10,13 +10,13 @@ from functools import partial
 import pytest
 from django.core.management.base import CommandError
 
-from django_raftsqlite.backups.places import Folder
-from django_raftsqlite.backups.taking import BackupFailed, take_backup
 from django_raftsqlite.core.node.api import ArchiveConfig
 from django_raftsqlite.core.node.log import archive_watch
 from django_raftsqlite.core.node.log.archive_keys import NOTE
 from django_raftsqlite.core.node.registry import close_node
-from django_raftsqlite.verdict import findings_of
+from django_raftsqlite.ops.backups.places import Folder
+from django_raftsqlite.ops.backups.taking import BackupFailed, take_backup
+from django_raftsqlite.ops.verdict import findings_of
 from tests.support.backups import command
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 from tests.support.ports import free_ports

@@ -35,7 +35,7 @@ from django_raftsqlite.cache.statements import SET
 from django_raftsqlite.cache.store import NodeStore
 from django_raftsqlite.core import exceptions
 from django_raftsqlite.core.node.registry import close_node, open_node
-from django_raftsqlite.validation import check_settings
+from django_raftsqlite.ops.validation import check_settings
 from tests.support.nodes import eventually, read
 from tests.support.ports import free_ports
 

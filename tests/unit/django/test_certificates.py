@@ -19,10 +19,10 @@ from django.core.management import CommandError, call_command
 from django.db import connections
 
 from django_raftsqlite.backend.configuration import configure
-from django_raftsqlite.checks import certificates as certificate_checks
 from django_raftsqlite.core.raft.config import RaftConfig
 from django_raftsqlite.management.init import certificates
-from django_raftsqlite.validation import check_alias, check_deployment
+from django_raftsqlite.ops.checks import certificates as certificate_checks
+from django_raftsqlite.ops.validation import check_alias, check_deployment
 from tests.support.drivers import free_addresses
 from tests.support.endpoints import Endpoint, joined, lines, listen_to_the_log, still_talk, until
 

@@ -4,8 +4,8 @@ from contextlib import nullcontext
 
 import pytest
 
-from django_raftsqlite import machines
 from django_raftsqlite.core.exceptions import OperationalError
+from django_raftsqlite.ops import machines
 
 
 class Electing:

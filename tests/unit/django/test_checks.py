@@ -15,11 +15,11 @@ from django.db import connections
 from django.test import override_settings
 
 from django_raftsqlite.backend.configuration import configure
-from django_raftsqlite.checks import node as node_checks
-from django_raftsqlite.checks import settings as settings_checks
 from django_raftsqlite.core.common import disks
 from django_raftsqlite.core.sqlite import free_space
-from django_raftsqlite.validation import check_alias, check_deployment, check_group, check_settings
+from django_raftsqlite.ops.checks import node as node_checks
+from django_raftsqlite.ops.checks import settings as settings_checks
+from django_raftsqlite.ops.validation import check_alias, check_deployment, check_group, check_settings
 
 ROOT = Path(__file__).resolve().parents[3]
 PEERS = [f"127.0.0.1:{port}" for port in range(7101, 7104)]

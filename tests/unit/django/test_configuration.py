@@ -16,10 +16,10 @@ from django_raftsqlite.backend.configuration import TEST, configure, find_proble
 from django_raftsqlite.backend.configuration.environment import environment_variable, merge_environment
 from django_raftsqlite.backend.configuration.members import LOCALHOST
 from django_raftsqlite.backend.configuration.sql import register_django_functions
-from django_raftsqlite.backups.places import OpenStorage
 from django_raftsqlite.core.driver.freshness import Freshness
 from django_raftsqlite.core.node.api import ArchiveConfig, NodeConfig, TLSFiles
 from django_raftsqlite.core.node.start.startup import raft_config
+from django_raftsqlite.ops.backups.places import OpenStorage
 from django_raftsqlite.signals import Sender
 
 PEERS = ["127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103"]

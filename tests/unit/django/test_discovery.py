@@ -12,8 +12,8 @@ from django.core.exceptions import ImproperlyConfigured
 
 from django_raftsqlite.backend.configuration import configure, discovery, find_problems
 from django_raftsqlite.backend.configuration.discovery import Addresses, Discovery, LookupFailed, Services
-from django_raftsqlite.checks.settings import of_alias
 from django_raftsqlite.core.node.cluster.member_lookup import weigh
+from django_raftsqlite.ops.checks.settings import of_alias
 from tests.support.nameserver import NameServer
 
 SRV = "dns+srv://_raft._tcp.example.org"

@@ -14,10 +14,6 @@ from zoneinfo import ZoneInfo
 import pytest
 from django.core.management.base import CommandError
 
-from django_raftsqlite.backups import archived_log
-from django_raftsqlite.backups.drill import last_drill
-from django_raftsqlite.backups.places import Folder
-from django_raftsqlite.backups.times import parse_duration, parse_recovery_target
 from django_raftsqlite.core.node.api import ArchiveConfig, NodeConfig
 from django_raftsqlite.core.node.log.archive_segments import (
     decode_digests,
@@ -26,6 +22,10 @@ from django_raftsqlite.core.node.log.archive_segments import (
     parse_name,
 )
 from django_raftsqlite.core.node.registry import close_node, open_node
+from django_raftsqlite.ops.backups import archived_log
+from django_raftsqlite.ops.backups.drill import last_drill
+from django_raftsqlite.ops.backups.places import Folder
+from django_raftsqlite.ops.backups.times import parse_duration, parse_recovery_target
 from tests.support.backups import command
 from tests.support.nodes import eventually, read, write
 

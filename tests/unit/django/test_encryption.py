@@ -12,13 +12,13 @@ import pytest
 from django.core.exceptions import ImproperlyConfigured
 
 from django_raftsqlite.backend.configuration import configure
-from django_raftsqlite.backups.archived_log import Log, plain_segments, unopened
-from django_raftsqlite.backups.ownership import Owner
-from django_raftsqlite.backups.places import Folder
 from django_raftsqlite.core.common.encryption import KeyFile, UnusableKey, new_key
 from django_raftsqlite.core.node.log.archive_keys import mark_key
 from django_raftsqlite.core.node.log.archive_segments import encode_segment
-from django_raftsqlite.verdict import _of_keys
+from django_raftsqlite.ops.backups.archived_log import Log, plain_segments, unopened
+from django_raftsqlite.ops.backups.ownership import Owner
+from django_raftsqlite.ops.backups.places import Folder
+from django_raftsqlite.ops.verdict import _of_keys
 from tests.support.seeds import choose_seed
 
 TEXT = new_key()

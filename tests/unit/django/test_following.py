@@ -13,10 +13,10 @@ from django.test import override_settings
 from django_raftsqlite.backend.configuration import configure
 from django_raftsqlite.backend.configuration.following import initial_members_of, with_followers
 from django_raftsqlite.cache import GroupCache
-from django_raftsqlite.checks.settings import wrong_offset
 from django_raftsqlite.core.node.registry import close_node
+from django_raftsqlite.ops.checks.settings import wrong_offset
+from django_raftsqlite.ops.verdict import judge
 from django_raftsqlite.storage import GroupStorage
-from django_raftsqlite.verdict import judge
 
 PEERS = ["127.0.0.1:7100", "127.0.0.2:7100", "127.0.0.3:7100"]
 SITE = {"node": PEERS[0], "peers": PEERS, "secret": "a secret of some length"}

@@ -27,7 +27,7 @@ from django.db.utils import ConnectionHandler, ProgrammingError
 from django.test.utils import isolate_apps
 
 from django_raftsqlite.backend.lossless import stored
-from django_raftsqlite.checks import plain_schemas
+from django_raftsqlite.ops.checks import plain_schemas
 
 pytestmark = pytest.mark.setups("sqlite")
 

@@ -11,10 +11,10 @@ from django.db import connections
 from django.db.utils import ConnectionHandler
 from django.test import override_settings
 
-from django_raftsqlite.assessing import sources
 from django_raftsqlite.backend.configuration import configure
 from django_raftsqlite.backend.configuration.setups import postgresql_setup, sqlite_setup
-from django_raftsqlite.checks import contrib, moving
+from django_raftsqlite.ops.assessing import sources
+from django_raftsqlite.ops.checks import contrib, moving
 
 POSTGRESQL = "django.db.backends.postgresql"
 SQLITE = "django.db.backends.sqlite3"

@@ -24,15 +24,15 @@ from django.core.files.base import File
 from django.core.files.storage import Storage, storages
 from django.test import override_settings
 
-from django_raftsqlite.backups.archived_log import Log
-from django_raftsqlite.backups.keeping import choose, fetch, find_backups, prune
-from django_raftsqlite.backups.object_stores import PIECE
-from django_raftsqlite.backups.ownership import owner_of
-from django_raftsqlite.backups.places import PlaceError, StoragePlace, digest_of
-from django_raftsqlite.backups.point_in_time import Kept, Target, replay
-from django_raftsqlite.backups.taking import take_backup
 from django_raftsqlite.core.node.api import ArchiveConfig, NodeConfig
 from django_raftsqlite.core.node.registry import close_node, open_node
+from django_raftsqlite.ops.backups.archived_log import Log
+from django_raftsqlite.ops.backups.keeping import choose, fetch, find_backups, prune
+from django_raftsqlite.ops.backups.object_stores import PIECE
+from django_raftsqlite.ops.backups.ownership import owner_of
+from django_raftsqlite.ops.backups.places import PlaceError, StoragePlace, digest_of
+from django_raftsqlite.ops.backups.point_in_time import Kept, Target, replay
+from django_raftsqlite.ops.backups.taking import take_backup
 from tests.support.nodes import eventually, write
 from tests.support.object_stores import AZURITE, STORES, Settings
 

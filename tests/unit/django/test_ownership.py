@@ -13,14 +13,14 @@ import pytest
 from django.core.management.base import CommandError
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.backups.keeping import find_backups
-from django_raftsqlite.backups.manifest import Manifest
-from django_raftsqlite.backups.ownership import Owner, OwnerDescription, owner_of
-from django_raftsqlite.backups.places import Folder
 from django_raftsqlite.core.common.encryption import KeyFile, new_key
 from django_raftsqlite.core.node.api import ArchiveConfig, NodeConfig
 from django_raftsqlite.core.node.registry import close_node, open_node
 from django_raftsqlite.management.text import render
+from django_raftsqlite.ops.backups.keeping import find_backups
+from django_raftsqlite.ops.backups.manifest import Manifest
+from django_raftsqlite.ops.backups.ownership import Owner, OwnerDescription, owner_of
+from django_raftsqlite.ops.backups.places import Folder
 from tests.support.backups import MANIFEST, command
 from tests.support.nodes import eventually, read, write
 

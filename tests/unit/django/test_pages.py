@@ -36,8 +36,8 @@ from django_raftsqlite.backend.configuration.setups import postgresql_setup, sql
 from django_raftsqlite.core.node.registry import close_node, open_node
 from django_raftsqlite.keys import Namespace
 from django_raftsqlite.locks import lock
+from django_raftsqlite.ops.validation import check_settings
 from django_raftsqlite.signals import backup_finished, later_failed
-from django_raftsqlite.validation import check_settings
 from tests.support.nodes import eventually, read, write
 from tests.support.pages import blocks, commands, setups
 

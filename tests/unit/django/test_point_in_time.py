@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.backups.archived_log import Log, UnreachableTarget
-from django_raftsqlite.backups.places import Folder
-from django_raftsqlite.backups.point_in_time import find_index
 from django_raftsqlite.core.node.log.archive_segments import LogEntry, encode_segment
 from django_raftsqlite.core.sqlite.entry import Entry, encode_entry
+from django_raftsqlite.ops.backups.archived_log import Log, UnreachableTarget
+from django_raftsqlite.ops.backups.places import Folder
+from django_raftsqlite.ops.backups.point_in_time import find_index
 
 NOON = datetime(2026, 11, 20, 12, tzinfo=UTC)
 ARCHIVE = "ab" * 16

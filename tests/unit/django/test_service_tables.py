@@ -159,5 +159,5 @@ def test_no_other_module_of_the_core_names_the_table_of_a_service() -> None:
 def test_a_site_without_services_imports_neither_the_cache_nor_the_storage(tmp_path: Path) -> None:
     program = "call_command('migrate', skip_checks=False); print(json.dumps(list(sys.modules)))"
     modules = run(tmp_path, program, "sqlite", "none")
-    assert "django_raftsqlite.checks.caches" in modules
+    assert "django_raftsqlite.ops.checks.caches" in modules
     assert {"django_raftsqlite.cache", "django_raftsqlite.storage"}.isdisjoint(modules)

@@ -32,11 +32,11 @@ from django_raftsqlite.backend.configuration import TEST, configure
 from django_raftsqlite.backend.gateway import Gateway, gateway
 from django_raftsqlite.core import exceptions
 from django_raftsqlite.core.node.registry import close_node, open_node
+from django_raftsqlite.ops.validation import check_settings
 from django_raftsqlite.storage import FileChanged, FileTooLarge, GroupStorage, NoRoom, respond, serve, validate_size
 from django_raftsqlite.storage import database as databases
 from django_raftsqlite.storage.history import History
 from django_raftsqlite.storage.store import ABANDONED_AFTER_SECONDS, CHUNK
-from django_raftsqlite.validation import check_settings
 from tests.support.forks import in_child
 from tests.support.nodes import eventually
 from tests.support.shortages import without_threads
@@ -500,7 +500,7 @@ def test_the_checks_report_wrong_options_and_too_many_files(storage, monkeypatch
         return [message.id for message in check_settings() if "STORAGES" in message.msg]
 
     assert found() == []
-    monkeypatch.setattr("django_raftsqlite.checks.site.LARGE", 0)
+    monkeypatch.setattr("django_raftsqlite.ops.checks.site.LARGE", 0)
     assert found() == ["raftsqlite.W030"]
     for options in ({"database": "nowhere"}, {"location": "/srv/media"}):
         wrong = {"BACKEND": "django_raftsqlite.storage.GroupStorage", "OPTIONS": options}

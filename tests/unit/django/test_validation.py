@@ -12,11 +12,11 @@ from django.apps import apps
 from django.core import checks
 from django.db import connection, connections
 
-from django_raftsqlite import validation
 from django_raftsqlite.backend.configuration import configure, find_problems
 from django_raftsqlite.core.node.start import members_file as roster
 from django_raftsqlite.core.raft.members import Members
-from django_raftsqlite.validation import check_alias, check_settings
+from django_raftsqlite.ops import validation
+from django_raftsqlite.ops.validation import check_alias, check_settings
 
 PEERS = [f"127.0.0.1:{port}" for port in range(7101, 7106)]
 
@@ -145,6 +145,6 @@ def load_missing_extension(registry: Any) -> None:
 
 def test_an_extension_that_cannot_be_loaded_is_an_error(tmp_path: Path, monkeypatch: Any) -> None:
     monkeypatch.setattr(validation, "registrar", load_missing_extension, raising=False)
-    (message,) = check_alias("default", settings(tmp_path, functions="django_raftsqlite.validation.registrar"))
+    (message,) = check_alias("default", settings(tmp_path, functions="django_raftsqlite.ops.validation.registrar"))
     assert message.id == "raftsqlite.E006"
     assert "/nowhere/icu" in message.msg

@@ -1,1 +1,0 @@
-"""System checks, one module for each thing that they look at; Django finds them through validation.py."""

@@ -1,0 +1,48 @@
+"""The storages that must not keep backups, because visitors could download them, or they die with the cluster."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+from django.conf import settings
+from django.core.files.storage import FileSystemStorage, Storage, storages
+
+from ...core.common.interruptions import raise_if_interruption
+
+_GROUP_STORAGE = "django_raftsqlite.storage."
+
+
+def why_unfit(storage: Storage) -> str | None:
+    """Return why nothing may be backed up to a storage, and what to do, as a sentence without its subject."""
+    if any(each.__module__.startswith(_GROUP_STORAGE) for each in type(storage).__mro__):
+        return "is a GroupStorage, which would be lost together with the machines: name a storage outside the cluster"
+    if _is_in_served_folder(storage) or _is_in_served_bucket(storage):
+        return (
+            "is among the uploads or static files, where visitors could download the database: give that storage a "
+            "bucket, container or directory of its own, and move the directory raftsqlite/ there"
+        )
+    return None
+
+
+def _is_in_served_folder(storage: Storage) -> bool:
+    """Return whether the files lie below ``MEDIA_ROOT``, which is the default location, or ``STATIC_ROOT``."""
+    if not isinstance(storage, FileSystemStorage):
+        return False
+    roots = filter(None, (settings.MEDIA_ROOT, settings.STATIC_ROOT))
+    return any(Path(storage.location).resolve().is_relative_to(Path(root).resolve()) for root in roots)
+
+
+def _is_in_served_bucket(storage: Storage) -> bool:
+    """Return whether the files share a bucket with uploads or static files. Its policy cannot be seen from here."""
+    for alias in ("default", "staticfiles"):
+        try:
+            if (bucket := _bucket(storage)) and bucket == _bucket(storages[alias]):
+                return True
+        except Exception as error:  # a fault in another storage must not stop a backup
+            raise_if_interruption(error, foreign=True)
+    return False
+
+
+def _bucket(storage: Any) -> str | None:
+    return getattr(storage, "bucket_name", None) or getattr(storage, "azure_container", None)

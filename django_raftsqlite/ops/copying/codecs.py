@@ -1,0 +1,175 @@
+"""The forms in which SQLite and PostgreSQL store the values of each kind of field."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable
+from datetime import UTC, date, datetime, time, timedelta, tzinfo
+from decimal import MAX_PREC, Context, Decimal
+from functools import partial
+from ipaddress import IPv6Address
+from typing import Any, NamedTuple
+from uuid import UUID
+
+from ...backend.functions import arrays, decimals
+from ...backend.functions import json as jsonb
+from ...backend.postgresql.containers import element_type, is_array, is_json
+from ...backend.postgresql.expressions.wide_decimals import shortened
+
+Convert = Callable[[Any], Any]
+
+SQLITE_DIGITS = Context(prec=15)
+"""The precision with which Django reads a decimal from SQLite."""
+_ALL_DIGITS = Context(prec=MAX_PREC)
+_MICROSECOND = timedelta(microseconds=1)
+_INTERVAL = re.compile(r"(?:(\S+) years? ?)?(?:(\S+) mons? ?)?(?:(\S+) days? ?)?(?:([+-]?)(\d+):(\d+):([\d.]+))?")
+_FAMILIES = {
+    "number": "smallint integer int bigint smallserial serial bigserial numeric decimal real double float",
+    "text": "text varchar char character citext",
+    "json": "json jsonb",
+    **{name: name for name in ("boolean", "bytea", "date", "time", "timestamp", "interval", "uuid")},
+}
+_FAMILY_OF = {name: family for family, names in _FAMILIES.items() for name in names.split()}
+_JSON = json.JSONDecoder(parse_float=Decimal, object_hook=lambda found: dict(sorted(found.items())))
+
+
+class Codec(NamedTuple):
+    """The conversions for one column. None leaves a value as it is, and no function is called for NULL.
+
+    ``read`` turns either database's value into a common form. ``to_sqlite`` turns that form into the value that
+    Django would store. ``meaning`` removes differences in spelling before a comparison.
+    """
+
+    read: Convert | None = None
+    to_sqlite: Convert | None = None
+    meaning: Convert | None = None
+
+
+SEARCH_VECTOR = Codec(read=lambda _: "")
+"""Empties a column of a search index, whose content means nothing to the other database."""
+
+
+def stored_type(field_type: str, column_type: str) -> str | None:
+    """Return the type whose form a field reads, or None if the field cannot read its column. All are PostgreSQL's.
+
+    The column decides if the field declares a type that is not known here, such as a domain.
+    """
+    declared, actual = _family(field_type), _family(column_type)
+    if declared == "text":
+        return "text" if actual in {"text", "number", "uuid", "json", None} else None
+    if declared not in {actual, None}:
+        return None
+    return field_type if field_type.startswith("numeric") else column_type
+
+
+def _family(postgresql_type: str) -> str | None:
+    return "array" if postgresql_type.endswith("]") else _FAMILY_OF.get(re.split(r"\W", postgresql_type.lower())[0])
+
+
+def codec_for(postgresql_type: str, zone: tzinfo | None) -> Codec:
+    """Return the codec for a type. ``zone`` is the connection's time zone, or None without ``USE_TZ``."""
+    name, *sizes = re.findall(r"\w+", postgresql_type)
+    if postgresql_type.endswith("]"):
+        return Codec()
+    if name == "numeric":
+        step = Decimal(f"1e-{sizes[1]}") if len(sizes) > 1 else None
+        return Codec(lambda value: _read_decimal(value, step), _store_decimal, _ALL_DIGITS.normalize)
+    if name == "timestamp":
+        return Codec(
+            lambda text: _read_datetime(text, zone),
+            lambda value: str(value.astimezone(zone).replace(tzinfo=None) if zone else value),
+        )
+    return _CODECS.get(name, Codec())
+
+
+def _read_decimal(value: float | str, step: Decimal | None) -> Decimal:
+    if not isinstance(value, float):
+        return Decimal(value)
+    number = SQLITE_DIGITS.create_decimal_from_float(value)
+    return number if step is None else _ALL_DIGITS.quantize(number, step)
+
+
+def _store_decimal(value: Decimal) -> str:
+    if not value.is_finite():
+        raise ValueError("SQLite has no such decimal")
+    return str(SQLITE_DIGITS.plus(value))
+
+
+def _read_datetime(text: str, zone: tzinfo | None) -> datetime:
+    value = datetime.fromisoformat(text)
+    if zone is None:
+        return value.replace(tzinfo=None)
+    return (value if value.tzinfo else value.replace(tzinfo=zone)).astimezone(UTC)
+
+
+class _Months(timedelta):
+    """An interval with months or years, which Django reads as 30 and 365 days. It is shown as PostgreSQL's text."""
+
+    text: str
+
+    def __repr__(self) -> str:
+        return repr(self.text)
+
+
+def _read_interval(value: int | str) -> timedelta:
+    """Read SQLite's microseconds, or PostgreSQL's text in the style ``postgres``."""
+    if not isinstance(value, str):
+        return value * _MICROSECOND
+    if not (found := _INTERVAL.fullmatch(value)):
+        raise ValueError("this is no finite duration")
+    years, months, days, sign, hours, minutes, seconds = found.groups("0")
+    clock = (int(hours) * 3600 + int(minutes) * 60) * 10**6 + int(Decimal(seconds).scaleb(6))
+    parts = (365 * int(years) + 30 * int(months) + int(days), 0, -clock if sign == "-" else clock)
+    if years == months == "0":
+        return timedelta(*parts)
+    interval = _Months(*parts)
+    interval.text = value
+    return interval
+
+
+def _store_json(text: str) -> str:
+    """Return Django's spelling, because an exact lookup on SQLite compares the text. A longer number stays."""
+    spelled = json.dumps(json.loads(text))
+    return spelled if spelled == text or _JSON.decode(spelled) == _JSON.decode(text) else text
+
+
+_CODECS = {
+    "boolean": Codec(lambda value: int(value) if isinstance(value, bool) else value),
+    "bytea": Codec(lambda value: bytes(memoryview(value))),
+    "double": Codec(float),
+    "real": Codec(float),
+    "date": Codec(date.fromisoformat, str),
+    "time": Codec(time.fromisoformat, str),
+    "interval": Codec(_read_interval, lambda value: value // _MICROSECOND, repr),
+    "text": Codec(lambda value: value if isinstance(value, str | bytes) else str(value)),
+    "inet": Codec(lambda text: str(IPv6Address(text)) if re.fullmatch(r"::[\d.]+", str(text)) else text),
+    "uuid": Codec(lambda text: UUID(str(text)).hex),
+    "jsonb": Codec(None, _store_json, lambda text: [_JSON.decode(text)]),  # the list tells JSON's null from NULL
+}
+
+
+def is_compatible(connection: Any) -> bool:
+    """Return whether a connection has ``OPTIONS["compatibility"] = "postgresql"``."""
+    return getattr(connection, "compatibility", None) == "postgresql"
+
+
+def codec_of(field: Any, connection: Any) -> Codec | None:
+    """Return the codec for one side of a copy, if ``"compatibility"`` gives a field's values another form."""
+    if is_array(field):
+        kind, is_sqlite = element_type(field, connection), connection.vendor == "sqlite"
+        # The common form is PostgreSQL's text, in which an alias without the setting may also hold an array.
+        return Codec(
+            (lambda text: arrays.as_text(text, kind) if text[:1] == "[" else text) if is_sqlite else None,
+            partial(arrays.from_text, element_type=kind) if is_compatible(connection) else None,
+            partial(arrays.from_text, element_type=element_type(field, limits=False)),
+        )
+    if is_json(field):
+        codec = codec_for("jsonb", None)
+        return codec._replace(to_sqlite=jsonb.canonical) if is_compatible(connection) else codec
+    if field.get_internal_type() != "DecimalField" or (places := field.decimal_places) is None:
+        return None
+    if not is_compatible(connection):
+        return codec_for(f"numeric({field.max_digits},{places})", None)
+    read = partial(decimals.from_sqlite, places=places)  # raw SQL may have stored more places
+    return Codec(read, lambda value: decimals.to_sqlite(shortened(field, value)), _ALL_DIGITS.normalize)
