@@ -81,7 +81,7 @@ real-deploy: $(INSTALLED)  ## The tutorial and deploy.sh on Debian hosts with re
 
 storages: $(INSTALLED)  ## Backups and the archive on S3, Google Cloud Storage and Azure, as emulated on loopback. Needs npm, for Azurite.
 	npm install --prefix .cache/azurite --no-audit --no-fund --loglevel error azurite@3.37.0
-	$(BIN)/python -m pytest tests/unit/django/test_object_stores.py
+	$(BIN)/python -m pytest tests/unit/ops/test_object_stores.py
 
 runbook: $(INSTALLED)  ## docs/runbook.md from top to bottom on loopback, all members moved: the longest pause of each step is printed.
 	RAFTSQLITE_SOAK_SECONDS=60 $(BIN)/python -m pytest tests/process/test_runbook.py --quiet --capture=no
@@ -96,7 +96,7 @@ versions: $(WITH)test-quick  ## The unit tests with the oldest, then with the ne
 # Naming the files includes those that no test imports, and leaves out the older releases that tests run.
 SOURCES = $$(find django_raftsqlite -name "*.py")
 
-coverage: $(INSTALLED) $(WITH)coverage  ## The lines and branches that no test reaches, in any process: TESTS=tests/unit/raft JOBS=2.
+coverage: $(INSTALLED) $(WITH)coverage  ## The lines and branches that no test reaches, in any process: TESTS=tests/unit/core/raft JOBS=2.
 	rm -rf .cache/coverage
 	RAFTSQLITE_DEADLINE_FACTOR=$${RAFTSQLITE_DEADLINE_FACTOR:-4} $(BIN)/coverage run -m pytest --dist loadfile --no-loadscope-reorder \
 	  -m "$(ORDINARY)" --numprocesses $(or $(JOBS),2) $(TESTS); status=$$?; \
@@ -144,7 +144,7 @@ soak: $(INSTALLED)  ## For hours: more seeds (RAFTSQLITE_SOAK_SEEDS), longer fau
 	$(BIN)/python -m tests.simulation.histories --seeds $${RAFTSQLITE_SOAK_SEEDS:-2000} --start $${RAFTSQLITE_SOAK_START:-100000} --jobs 2
 	RAFTSQLITE_SOAK_SECONDS=$${RAFTSQLITE_SOAK_SECONDS:-60} $(BIN)/python -m pytest tests/process tests/cluster tests/fuzz tests/unit tests/queries/test_indexes.py tests/queries/test_random_undeclared.py tests/simulation/test_distances.py tests/simulation/test_upgrades.py --timeout 1800
 	$(BIN)/python -m pytest tests/simulation tests/oracle -m soak
-	RAFTSQLITE_LOGINS=$${RAFTSQLITE_SOAK_LOGINS:-10000} $(BIN)/python -m pytest tests/unit/django/test_cache_sessions.py --timeout 3600
+	RAFTSQLITE_LOGINS=$${RAFTSQLITE_SOAK_LOGINS:-10000} $(BIN)/python -m pytest tests/unit/services/test_cache_sessions.py --timeout 3600
 
 ##@ Other projects on this backend
 

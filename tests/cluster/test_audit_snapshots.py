@@ -234,7 +234,9 @@ def test_s2_the_bare_library_cuts_its_log_although_no_dump_was_stored(clock: Clo
 
 
 def test_s2_our_log_is_cut_by_what_is_on_the_disk_of_the_file_alone(clock: Clock, shell: Shell) -> None:
-    """pysyncobj's own compaction never runs; the node above cuts, after an fsync (unit/node/test_compaction.py)."""
+    """pysyncobj's own compaction never runs; the node above cuts, after an fsync
+    (unit/core/node/test_compaction.py).
+    """
     entries = [(b"\x00%d" % index, index, 1) for index in range(2, 30)]
     shell.receive("b", append_entries(1, (1, 0), entries, commit=29))
     shell.replica._raft.forceLogCompaction()

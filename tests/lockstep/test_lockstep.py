@@ -13,7 +13,7 @@ from django_raftsqlite.core.sqlite.replay.machine import StateMachine
 from tests.simulation import scenario as scenarios
 from tests.simulation.simulation import run
 from tests.support.simulation import Simulation
-from tests.unit.sqlite.replay import CLOCK, encoded, open_origin, transaction
+from tests.unit.core.sqlite.replay import CLOCK, encoded, open_origin, transaction
 
 from .applying import Difference, Entry, compare, machines
 from .checkout import Checkout

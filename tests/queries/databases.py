@@ -24,7 +24,7 @@ from tests.support.postgresql import running_postgresql
 from tests.support.scratch import scratch_folder
 
 if not apps.ready:  # one process has one set of settings, so these must be those of the other tests
-    importlib.import_module("tests.unit.django.conftest")
+    importlib.import_module("tests.unit.conftest")
 
 
 @dataclass(frozen=True)

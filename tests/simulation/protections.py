@@ -284,7 +284,7 @@ PROTECTIONS = (
         "a transaction whose base is gone is refused",
         "lost updates",
         switches.base_unchecked,
-        directed=("unit.sqlite.test_machine::test_a_transaction_applies_only_to_the_state_it_was_based_on",),
+        directed=("unit.core.sqlite.test_machine::test_a_transaction_applies_only_to_the_state_it_was_based_on",),
     ),
     Protection(
         "fsync of the log",
@@ -308,7 +308,7 @@ PROTECTIONS = (
         "records of the flat file's earlier rounds do not count",
         "entries that were replaced come back",
         switches.one_salt,
-        directed=("unit.raft.test_flat_file::test_entries_that_a_conflict_removed_do_not_come_back",),
+        directed=("unit.core.raft.test_flat_file::test_entries_that_a_conflict_removed_do_not_come_back",),
     ),
     Protection(
         "fsync at the start",
@@ -348,7 +348,7 @@ PROTECTIONS = (
         "a copy is installed if its SHA-256 is right",
         "a torn copy becomes the state",
         switches.copies_unverified,
-        directed=("unit.node.test_snapshot_transfer::test_a_damaged_copy_is_never_installed_but_taken_again",),
+        directed=("unit.core.node.test_snapshot_transfer::test_a_damaged_copy_is_never_installed_but_taken_again",),
     ),
     Protection(
         "sessions",
@@ -372,7 +372,7 @@ PROTECTIONS = (
         "the leader compares the members' digests",
         "a member differs, and nobody knows",
         switches.digests_uncompared,
-        directed=("unit.node.test_divergence::test_a_member_that_lags_is_compared_at_the_entry_where_it_is",),
+        directed=("unit.core.node.test_divergence::test_a_member_that_lags_is_compared_at_the_entry_where_it_is",),
     ),
     Protection(
         "foreign writes",
@@ -595,7 +595,7 @@ PROTECTIONS = (
         "a log notes what is committed",
         "after a power failure, the last copy makes way for another history",
         switches.commits_unnoted,
-        directed=("unit.raft.test_history::test_the_commit_index_survives_a_power_failure",),
+        directed=("unit.core.raft.test_history::test_the_commit_index_survives_a_power_failure",),
     ),
     Protection(
         "row locks",

@@ -24,15 +24,18 @@ from tests.support.marks import soak
 from .pairs import NEWEST, OLDEST, Pair, admitted, declared_pythons, environment_of, run_tests
 
 # What depends on their behaviour most, for its time.
-DJANGO = ("tests/unit/django",)
-BEHAVIOUR = ("tests/unit/sqlite", "tests/unit/dbapi", *DJANGO)
+DJANGO = (
+    *(f"tests/unit/{folder}" for folder in ("admin", "backend", "http", "management", "ops", "services")),
+    *(f"tests/unit/test_{name}.py" for name in ("errors", "health_check", "metrics", "pages", "probes", "signals")),
+)
+BEHAVIOUR = ("tests/unit/core/sqlite", "tests/unit/core/driver", *DJANGO)
 # What depends on the interpreter most, for its time: threads, asyncio, forks, and a group whose processes are killed.
 INTERPRETER = (
     "tests/process/test_kill.py::test_acknowledged_writes_are_there_exactly_once_on_every_node[postgresql]",
-    "tests/unit/django/test_async.py",
-    "tests/unit/django/test_base.py",
-    "tests/unit/dbapi/test_conformance.py",
-    "tests/unit/raft/test_thread.py",
+    "tests/unit/backend/test_async.py",
+    "tests/unit/backend/test_base.py",
+    "tests/unit/core/driver/test_conformance.py",
+    "tests/unit/core/raft/test_thread.py",
     "tests/cluster/test_unix_users.py",
 )
 # The translations use Django's private API, and the other tests run on the oldest series.

@@ -1,4 +1,4 @@
-"""The timers that depend on each other. ``tests/unit/test_timing.py`` checks their relations."""
+"""The timers that depend on each other. ``tests/unit/core/common/test_timing.py`` checks their relations."""
 
 SURVIVED_STALL_SECONDS = 3.0
 """The longest stall of its process or node through which a transaction keeps its row locks."""

@@ -1,7 +1,7 @@
 """All that the core knows about the tables of the services, such as the cache, the keys and the uploaded files.
 
 The core cannot import the services, so their names and statements are repeated here, and nowhere else.
-``tests/unit/django/test_service_tables.py`` compares this module with the SQL that the services really send.
+``tests/unit/services/test_service_tables.py`` compares this module with the SQL that the services really send.
 """
 
 import re

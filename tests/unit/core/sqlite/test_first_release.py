@@ -2,7 +2,7 @@
 
 Else members would differ while a group is upgraded, and an archive would no longer lead to what was in the database.
 The constants come from this very file, run with the first release (commit 341efd3): ``python -m
-tests.unit.sqlite.test_older_releases``.
+tests.unit.core.sqlite.test_first_release``.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ import pytest
 from tests.support import setups
 from tests.support.deadlines import scaled
 
-ROOT = Path(__file__).resolve().parents[3]
+ROOT = Path(__file__).resolve().parents[2]
 TESTPROJECT = ROOT / "testproject"
 
 _data = tempfile.mkdtemp(prefix="raftsqlite-unit-")

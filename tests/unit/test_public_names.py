@@ -27,7 +27,7 @@ from django_raftsqlite.http.api import ROUTES
 from django_raftsqlite.management.commands import raft, runcluster
 from django_raftsqlite.signals import SIGNALS, send_backup_finished
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[2]
 
 PINNED = (ROOT / "tests/fixtures/public_names.txt").read_text().splitlines()
 """The manual's names, with their parameters. Those after ``*`` are keywords, and ``=`` marks a default."""

@@ -18,7 +18,7 @@ def versions(release):
     """Return what a deploy learns of a release, from its wheel."""
     protocol = NEWEST
     if release != "present":
-        (wheel,) = Path(__file__).parents[1].glob(f"fixtures/*/*-{release}-*.whl")
+        (wheel,) = Path(__file__).parents[2].glob(f"fixtures/*/*-{release}-*.whl")
         exec(zipfile.Path(wheel, "django_raftsqlite/common/protocols.py").read_text(), names := {})
         protocol = names["NEWEST"]
     return {"package": release, "protocol": protocol, "sqlite": "3.55"}

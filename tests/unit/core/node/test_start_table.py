@@ -121,5 +121,5 @@ def as_markdown(row):
 
 
 def test_the_design_has_the_same_rows():
-    page = Path(__file__).parents[3] / "docs/design/start.md"
+    page = Path(__file__).parents[4] / "docs/design/start.md"
     assert "\n".join(map(as_markdown, ROWS)) + "\n\n" in page.read_text(encoding="utf-8")

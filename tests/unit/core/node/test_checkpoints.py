@@ -22,7 +22,7 @@ from django_raftsqlite.core.sqlite.determinism.connections import Snapshot, open
 from django_raftsqlite.core.sqlite.dry_run.speculative import SpeculativeConnection
 from tests.support.clocks import set_time
 from tests.support.nodes import eventually
-from tests.unit.sqlite.replay import REGISTRARS, Replica, open_origin, statement
+from tests.unit.core.sqlite.replay import REGISTRARS, Replica, open_origin, statement
 
 LIMIT = 1024 * 1024
 

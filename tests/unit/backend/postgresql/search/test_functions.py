@@ -16,7 +16,7 @@ from django_raftsqlite.core.sqlite.determinism.stemmer import stemmer_version
 from tests.support import search_comparison
 from tests.support.search_comparison import KINDS, differences, local_connection, our_answer, same
 
-ROOT = Path(__file__).parents[4]
+ROOT = Path(__file__).parents[5]
 with (ROOT / "tests/fixtures/search_answers.jsonl").open(encoding="utf-8") as lines:
     FROZEN = [json.loads(line) for line in lines]
 """Calls with the answers of PostgreSQL 15. Logs name these functions, so no answer may ever change."""

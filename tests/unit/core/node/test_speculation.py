@@ -26,7 +26,7 @@ from django_raftsqlite.core.sqlite.entry import (
 )
 from django_raftsqlite.core.sqlite.errors import StatementError
 from tests.support.entries import encode_transaction
-from tests.unit.sqlite.replay import ORIGIN, Replica, encoded, open_origin, statement
+from tests.unit.core.sqlite.replay import ORIGIN, Replica, encoded, open_origin, statement
 
 NOBODY_WAITS = lambda: 0.0  # noqa: E731
 

@@ -17,7 +17,7 @@ from django_raftsqlite.metrics import FIGURES, PREFIX, UP, exposition
 from django_raftsqlite.status import node_figures, node_status
 from tests.support.nodes import eventually
 
-ROOT = Path(__file__).resolve().parents[3]
+ROOT = Path(__file__).resolve().parents[2]
 DOCUMENTED = re.compile(rf"^\| `({PREFIX}\w+)`", re.MULTILINE)
 NAMES = {UP, *(figure.exposed for figure in FIGURES)}
 HISTOGRAMS = {figure.exposed for figure in FIGURES if figure.kind.__name__.startswith("Histogram")}

@@ -13,7 +13,7 @@ from django_raftsqlite.backend.functions import arrays, collation, everyday, num
 from django_raftsqlite.core.sqlite.determinism.capabilities import c_functions_of_statement
 from django_raftsqlite.core.sqlite.determinism.functions import FunctionRegistry
 
-with (Path(__file__).parents[2] / "fixtures" / "function_answers.jsonl").open(encoding="utf-8") as lines:
+with (Path(__file__).parents[3] / "fixtures" / "function_answers.jsonl").open(encoding="utf-8") as lines:
     FROZEN = [json.loads(line) for line in lines]
 """Calls with their results, most of them recorded from queries whose answers were those of PostgreSQL 15."""
 
