@@ -28,9 +28,10 @@ from prometheus_client.exposition import CONTENT_TYPE_LATEST
 from prometheus_client.registry import Collector as BaseCollector
 
 from .backend.migrating.watches import read_consumers
+from .backend.nodes import aliases
 from .core.node.status_types import MemberStatus, NodeFigures, NodeStatus
 from .ops.backups.drill import last_drill
-from .status import aliases, has_leader, node_figures, node_status, votes
+from .status import has_leader, node_figures, node_status, votes
 
 __all__ = ["FIGURES", "PREFIX", "UP", "UP_HELP", "Collector", "Figure", "Sample", "Seen", "Values", "exposition"]
 

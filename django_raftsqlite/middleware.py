@@ -15,11 +15,11 @@ from django.http import HttpRequest, HttpResponse, HttpResponseBase, HttpRespons
 from django.utils.cache import add_never_cache_headers, patch_vary_headers
 
 from .backend.consistency import UserSession, user_session
+from .backend.nodes import aliases
 from .backend.tokens import committed, decode, encode
 from .core.driver.freshness import SeenState
 from .core.exceptions import Error
 from .errors import Unavailable
-from .status import aliases
 
 __all__ = ["OF_THIS_NODE", "SAFE_METHODS", "SessionConsistencyMiddleware"]
 

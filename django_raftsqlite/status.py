@@ -14,20 +14,17 @@ from django.db import DEFAULT_DB_ALIAS, Error, connections
 
 from .backend.configuration import configure
 from .backend.configuration.following import followed_by
+from .backend.nodes import node_of
 from .core.exceptions import OperationalError
-from .core.node.process import ProcessNode
-from .core.node.registry import open_node
 from .core.node.status_types import MemberStatus, NodeFigures, NodeStatus
 
 __all__ = [
     "Demands",
     "Obstacle",
-    "aliases",
     "awaits_founders",
     "has_begun",
     "has_leader",
     "node_figures",
-    "node_of",
     "node_status",
     "obstacles",
     "votes",
@@ -60,19 +57,6 @@ def node_figures(using: str = DEFAULT_DB_ALIAS) -> NodeFigures:
     node = node_of(using)
     with connections[using].wrap_database_errors:
         return cast("NodeFigures", node.figures())
-
-
-def node_of(using: str) -> ProcessNode:
-    """Return this process's node for an alias. Raises ValueError or ImproperlyConfigured."""
-    settings_dict = connections[using].settings_dict
-    if settings_dict["ENGINE"] != __package__:
-        raise ValueError(f"database {using!r} has the ENGINE {settings_dict['ENGINE']!r}: it has no node")
-    return open_node(configure(using, settings_dict).node)
-
-
-def aliases() -> list[str]:
-    """Return the aliases that use this backend, in the order of DATABASES."""
-    return [alias for alias, each in connections.settings.items() if each["ENGINE"] == __package__]
 
 
 def has_leader(status: NodeStatus) -> bool:

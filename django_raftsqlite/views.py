@@ -9,10 +9,11 @@ from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_safe
 
+from .backend.nodes import aliases
 from .backend.web.access import guarded
 from .core.node.status_types import NodeStatus
 from .ops.leaderless import needs_no_leader
-from .status import Demands, aliases, node_status, why_not_ready
+from .status import Demands, node_status, why_not_ready
 
 __all__ = ["PLAIN", "BadQuery", "livez", "metrics", "readyz", "status"]
 

@@ -20,6 +20,7 @@ from django.urls import path, reverse
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_POST, require_safe
 
+from ..backend.nodes import aliases
 from ..backend.web.access import APP, MODEL
 from ..backend.web.access import CHANGE as MAY_ACT
 from ..backend.web.access import VIEW as MAY_LOOK
@@ -27,7 +28,7 @@ from ..core.node.status_types import NodeStatus, TransactionStatus
 from ..models import Raft
 from ..ops.leaderless import needs_no_leader, offers_login
 from ..ops.verdict import Verdict, judge
-from ..status import aliases, node_figures, node_status
+from ..status import node_figures, node_status
 from .actions import ACTIONS, Action, ActionFailed
 from .picture import Picture, broken, picture
 

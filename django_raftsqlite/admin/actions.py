@@ -12,11 +12,12 @@ from django.db import connections
 
 from ..backend.configuration import configure
 from ..backend.configuration.following import with_followers
+from ..backend.nodes import node_of
 from ..core.node.status_types import MemberStatus, NodeStatus
 from ..ops.backups.places import storage_place
 from ..ops.backups.taking import BackupFailed, take_backup
 from ..ops.machines import change_machine
-from ..status import node_of, votes
+from ..status import votes
 
 logger = logging.getLogger("django_raftsqlite.admin")
 

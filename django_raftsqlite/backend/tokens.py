@@ -13,7 +13,7 @@ from ..core.driver.freshness import SeenState
 from ..core.node.api import NodeConfig
 from ..core.node.registry import open_node
 from ..core.sqlite.tables import read_base
-from ..status import node_of
+from .nodes import node_of
 
 __all__ = ["SALT", "committed", "decode", "encode", "session_token"]
 

@@ -15,6 +15,7 @@ from django.db import connections
 from ..backend.configuration import Configuration, configure
 from ..backend.configuration.following import with_followers
 from ..backend.configuration.setups import with_setups
+from ..backend.nodes import aliases
 from ..core.common.properties import cached_property
 from ..core.exceptions import OperationalError
 from ..core.node.api import NodeConfig
@@ -22,7 +23,6 @@ from ..core.node.attach.client import AttachedNode
 from ..core.node.registry import attach_node
 from ..core.node.start.members_file import is_alone
 from ..core.node.status_types import NodeStatus
-from ..status import aliases
 from .processes.service import notify
 
 

@@ -14,8 +14,9 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import Error, transaction
 from django.http import HttpRequest, HttpResponse
 
+from ..backend.nodes import aliases
 from ..backend.web.access import View
-from ..status import aliases, has_leader, node_status
+from ..status import has_leader, node_status
 
 ADVICE = (
     "{why} To see what is wrong, run `manage.py raft status` on one of the machines, or request raft/status with the "

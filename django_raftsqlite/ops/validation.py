@@ -12,8 +12,8 @@ from django.db.backends.base.validation import BaseDatabaseValidation
 
 from ..backend.configuration import TEST, Configuration, configure, find_problems
 from ..backend.consistency import reads
+from ..backend.nodes import aliases
 from ..core.node.start.members_file import is_alone
-from ..status import aliases
 from .checks import caches, compatibility, contrib, libraries, migrations, moving, node, plain_schemas, settings, site
 
 __all__ = ["DatabaseValidation", "Messages", "check_alias", "check_deployment", "check_group", "check_settings"]

@@ -28,7 +28,6 @@ from ...core.node.process import ProcessNode
 from ...core.node.registry import open_node
 from ...core.node.start.greenlets import who_replaced_threads
 from ...core.node.start.members_file import is_alone
-from ...status import aliases
 from ..configuration import configure
 from ..exceptions import OperationalError
 from ..node.process import ProcessNode

@@ -28,8 +28,8 @@ from ...core.common.disks import HOST_FILE_SYSTEMS, NETWORK_FILE_SYSTEMS, file_s
 from ...core.node.api import NodeConfig
 from ...core.node.start import members_file
 from ...signals import leader_changed, member_changed
-from ...status import aliases
 from ..configuration import configure
+from ..nodes import aliases
 
 logger = logging.getLogger("django_raftsqlite.node")
 

@@ -11,6 +11,7 @@ from django.db import Error
 from django.utils import timezone
 
 from ...backend.configuration.following import with_followers
+from ...backend.nodes import aliases, node_of
 from ...locks import lock
 from ...ops.backups.keeping import find_backups
 from ...ops.backups.manifest import Manifest
@@ -20,7 +21,6 @@ from ...ops.backups.restoring import is_empty
 from ...ops.backups.taking import BackupFailed, take_backup
 from ...signals import send_backup_finished
 from ...statistics import analyze
-from ...status import aliases, node_of
 from ..context import Context, configuration_of
 from . import uploads
 from .backups import backup_errors, owner_for, remove_old

@@ -11,6 +11,7 @@ import apsw
 from django.core.management.base import CommandError
 from django.db import DatabaseError
 
+from ...backend.nodes import aliases
 from ...core.common.protocols import KEPT_COUNTERS_SINCE
 from ...core.exceptions import NotSupportedError
 from ...core.node.log.archive_keys import require_plain
@@ -21,7 +22,6 @@ from ...ops.backups.manifest import Manifest
 from ...ops.backups.ownership import record_source
 from ...ops.backups.point_in_time import NEWEST, Target, written
 from ...ops.backups.restoring import Ready, RestoreFailed, catch_up, from_fetched, restore_errors
-from ...status import aliases
 from ...storage import GroupStorage
 from ...storage.database import check_alias
 from ...storage.history import group_storages

@@ -11,12 +11,12 @@ from typing import cast
 from django.core.management.base import CommandError
 
 from ...backend.configuration.purposes import only_caches
+from ...backend.nodes import aliases
 from ...core.common.encryption import KeyFile
 from ...core.node.log.archive_segments import ROOT
 from ...core.sqlite.file.recognition import explain_non_database
 from ...ops.backups.manifest import SUFFIX
 from ...ops.backups.places import Folder, Place
-from ...status import aliases
 from ..context import Context, configuration_of
 from .backups import named_path, stored_place
 from .nightly import archived_aliases

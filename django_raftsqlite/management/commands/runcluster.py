@@ -26,13 +26,13 @@ from ...backend.configuration.environment import MERGED, environment_variable, m
 from ...backend.configuration.following import followed_by
 from ...backend.configuration.purposes import holds_models
 from ...backend.configuration.setups import with_setups
+from ...backend.nodes import aliases as our_aliases
 from ...core.common.clock import monotonic
 from ...core.common.wording import escape_unencodable
 from ...core.exceptions import OperationalError
 from ...core.node.api import NodeConfig
 from ...core.node.registry import hosted_status
 from ...ops.assessing.sources import shown
-from ...status import aliases as our_aliases
 from ..context import command_errors
 from ..local.cluster import LOOPBACK, ClusterError, PlannedNode, plan_cluster, require_free_ports
 from ..local.reloading import FileWatch

@@ -19,7 +19,7 @@ from django.db import connections
 
 from ...backend.configuration.environment import command_of, merge, merge_environment
 from ...backend.configuration.following import followed_by
-from ...status import aliases
+from ...backend.nodes import aliases
 
 VARIABLE = "RUNCLUSTER_NODE"
 UNAFFECTED = frozenset({None, "runcluster", "test", "testserver"})

@@ -16,11 +16,11 @@ import django
 from django.conf import settings
 from django.db import connections
 
+from ...backend.nodes import aliases
 from ...core.common.unhooked import UnhookedConnection
 from ...core.sqlite.determinism.functions import FunctionRegistry, Registrar
 from ...core.sqlite.determinism.stemmer import stemmer_version
 from ...ops.backups.places import OpenStorage
-from ...status import aliases
 from ..context import configuration_of
 
 PACKAGE = Path(str(files("django_raftsqlite")))

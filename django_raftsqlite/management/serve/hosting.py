@@ -12,12 +12,12 @@ from django.core.management.base import CommandError
 from django.db import connections
 
 from ...backend.configuration.following import followed_by
+from ...backend.nodes import aliases as all_aliases
 from ...core.common.clock import monotonic
 from ...core.exceptions import OperationalError
 from ...core.node.api import NodeConfig
 from ...core.node.registry import close_node, find_node, open_node
 from ...ops.checks.settings import wrong_offset
-from ...status import aliases as all_aliases
 from ..context import configuration_of
 
 POLL_SECONDS = 1.0

@@ -11,9 +11,10 @@ from dataclasses import dataclass
 
 from django.db import OperationalError
 
+from ...backend.nodes import aliases
 from ...core.common.clock import monotonic
 from ...core.node.telemetry.releases import installed_release, is_outdated
-from ...status import aliases, has_leader, node_status
+from ...status import has_leader, node_status
 from ..processes.child import Child, Service, ServiceChild, describe_exit
 from ..processes.children import Children
 from ..processes.process_group import stop_listening

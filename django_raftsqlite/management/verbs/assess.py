@@ -14,8 +14,8 @@ from django.core.management.base import CommandError
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from ...backend.configuration.setups import POSTGRESQL_OPTIONS, postgresql_setup, sqlite_setup
+from ...backend.nodes import aliases
 from ...ops.assessing.sources import shown
-from ...status import aliases
 from ..arguments import Verbs, add_settings
 from ..context import Context
 

@@ -8,12 +8,12 @@ from django.core.management.base import CommandError
 from django.db import Error, connections
 
 from ...backend.consistency import reads
+from ...backend.nodes import aliases
 from ...backend.postgresql.marker import look_up
 from ...backend.postgresql.plain_sqlite import SCHEMA, try_schema
 from ...core.node.log.archive_keys import NOTE
 from ...core.sqlite.service_tables import CHANGES
 from ...ops.backups.taking import stop_encrypting, take_backup
-from ...status import aliases
 from ..arguments import ARCHIVED, Verbs, add_database
 from ..backup import drills, nightly
 from ..backup.backups import (

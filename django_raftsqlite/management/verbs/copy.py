@@ -28,6 +28,7 @@ from django.db.migrations.loader import MigrationLoader
 
 from ...backend.configuration.setups import with_setups
 from ...backend.gateway.connections import serializable
+from ...backend.nodes import aliases
 from ...core.sqlite.determinism.connections import open_reader, open_writer
 from ...core.sqlite.file.copying import copy_database
 from ...ops.backups.restoring import RestoreFailed, catch_up, from_fetched
@@ -37,7 +38,6 @@ from ...ops.copying.copy import Copy
 from ...ops.copying.differences import differences
 from ...ops.copying.engines import CopyFailed, Engine, Postgresql, Sqlite
 from ...ops.copying.plan import Plan
-from ...status import aliases
 from ..arguments import Verbs, add_settings
 from ..backup.backups import Replacement, add_replacing, backup_errors, confirm, progress_for, replace_contents
 from ..context import Context

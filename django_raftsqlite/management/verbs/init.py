@@ -23,9 +23,9 @@ from django.urls import is_valid_path
 
 from ...backend.configuration.following import with_followers
 from ...backend.configuration.setups import with_setups
+from ...backend.nodes import aliases
 from ...core.common.addresses import with_port
 from ...core.common.wording import listed
-from ...status import aliases
 from ...storage import GroupStorage
 from ..arguments import Verbs, add_settings
 from ..context import Context

@@ -28,8 +28,8 @@ from django.utils.module_loading import import_string
 
 from ...backend.configuration.environment import FINGERPRINT, environment_variable, merge, read_environment
 from ...backend.configuration.setups import with_setups
+from ...backend.nodes import aliases
 from ...core.common.clock import monotonic
-from ...status import aliases
 from ..arguments import Verbs, add_format, add_settings
 from ..backup import nightly
 from ..backup.backups import at_least_one

@@ -18,12 +18,13 @@ from django.utils import timezone
 
 from ...backend.configuration.following import with_followers
 from ...backend.migrating.watches import read_consumers
+from ...backend.nodes import aliases
 from ...core.common.clock import monotonic
 from ...core.node.status_types import NodeStatus
 from ...jobs.worker import PREFIX
 from ...ops.checks.compatibility import mismatches
 from ...ops.verdict import Finding, judge
-from ...status import Demands, Obstacle, aliases, awaits_founders, has_leader, obstacles
+from ...status import Demands, Obstacle, awaits_founders, has_leader, obstacles
 from ..arguments import Verbs, add_database, add_format
 from ..context import Context, configuration_of
 from ..planner import missing_statistics

@@ -13,8 +13,8 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from ...backend.configuration import configure
 from ...backend.configuration.purposes import holds_cache, holds_files, only_caches
 from ...backend.gateway import is_standalone_beside_cluster
+from ...backend.nodes import aliases
 from ...core.node.api import NodeConfig
-from ...status import aliases
 from ..backups.ownership import owner_of
 
 

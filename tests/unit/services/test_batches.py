@@ -16,10 +16,11 @@ from django_raftsqlite import CommitOutcomeUnknown, Unavailable, batches, later,
 from django_raftsqlite.backend.consistency import UserSession
 from django_raftsqlite.backend.gateway import batches as queue
 from django_raftsqlite.backend.gateway import gateway
+from django_raftsqlite.backend.nodes import node_of
 from django_raftsqlite.core import exceptions as driver
 from django_raftsqlite.core.node.process import ProcessNode
 from django_raftsqlite.core.sqlite.sql.direct_writes import KnownSchema
-from django_raftsqlite.status import node_figures, node_of
+from django_raftsqlite.status import node_figures
 from tests.support.django_tests import run_as_test
 
 pytestmark = pytest.mark.usefixtures("database")

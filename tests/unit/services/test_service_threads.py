@@ -17,6 +17,7 @@ import pytest
 from django_raftsqlite import notices
 from django_raftsqlite.backend.gateway import gateway
 from django_raftsqlite.backend.gateway.relay import Relay
+from django_raftsqlite.backend.nodes import node_of
 from django_raftsqlite.backend.web import serving
 from django_raftsqlite.channels import GroupLayer
 from django_raftsqlite.channels.inbox import Inbox
@@ -28,7 +29,6 @@ from django_raftsqlite.locks import lock
 from django_raftsqlite.management import guard
 from django_raftsqlite.management.local.supervisor import Report, Supervisor
 from django_raftsqlite.management.processes.child import Program
-from django_raftsqlite.status import node_of
 from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
 from tests.support.shortages import fails_once, without_threads
