@@ -14,7 +14,6 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import Error
 from django.db.backends import utils
 from django.db.backends.base.base import BaseDatabaseWrapper
-from django.db.backends.sqlite3.base import FORMAT_QMARK_REGEX
 from django.db.backends.sqlite3.base import DatabaseWrapper as SQLiteDatabaseWrapper
 from django.db.utils import DatabaseError, ProgrammingError
 from django.utils import timezone
@@ -32,6 +31,7 @@ from .backend.features import DatabaseFeatures
 from .backend.gateway.connections import begun_by_test_case, order_hooks
 from .backend.introspection import DatabaseIntrospection
 from .backend.operations import DatabaseOperations
+from .backend.placeholders import driver_style
 from .backend.postgresql.agreement import check_read, check_write
 from .backend.retrying import check_statement
 from .backend.schema import DatabaseSchemaEditor
@@ -41,13 +41,13 @@ from .core.driver.types import text_converter
 from .core.node.api import NodeConfig
 from .core.node.registry import open_node
 from .core.sqlite import forking
-from .core.sqlite.text import cached_if_short, statements
+from .core.sqlite.text import statements
 from .errors import ErrorWrapper, HostLost, Unavailable
 from .ops.backups.model_caches import watch_model_caches
 from .ops.checks.refusals import refuse_silent_faults
 from .ops.validation import DatabaseValidation, register_checks
 
-__all__ = ["CursorWrapper", "Database", "DatabaseWrapper", "driver_style"]
+__all__ = ["CursorWrapper", "Database", "DatabaseWrapper"]
 
 Database = dbapi
 
@@ -344,20 +344,6 @@ def _forget_in_child() -> None:
 
 
 os.register_at_fork(after_in_child=_forget_in_child)
-
-
-@cached_if_short(2048)
-def _qmark(query: str) -> str:
-    """Convert the "format" style to "qmark". A short result is cached, since the ORM repeats its queries."""
-    return FORMAT_QMARK_REGEX.sub("?", query).replace("%%", "%")
-
-
-def driver_style(query: str, params: Any = None) -> tuple[str, Any]:
-    """Return a query and its parameters in the driver's style; see :class:`CursorWrapper`."""
-    if params is None:
-        return query, ()
-    named = type(params) is not tuple and isinstance(params, Mapping)  # the ORM's tuples are spared the slow check
-    return (query % {name: f":{name}" for name in params} if named else _qmark(query)), params
 
 
 class CursorWrapper(dbapi.Cursor):

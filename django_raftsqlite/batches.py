@@ -22,9 +22,9 @@ from .backend.consistency import AliasUsage, user_session
 from .backend.gateway import Fence, Gateway, Result, batches, gateway, traits
 from .backend.gateway.batches import OUTAGES, TOLD_EVERY, count_dropped
 from .backend.gateway.connections import has_node, in_own_transaction, runs_first
+from .backend.placeholders import driver_style
 from .backend.postgresql.agreement import check_queued, check_write
 from .backend.retrying import check_statement, note_commit
-from .base import driver_style
 from .core import exceptions as driver
 from .core.common.interruptions import raise_if_interruption
 

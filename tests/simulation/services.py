@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from django_raftsqlite import keys
 from django_raftsqlite.backend.gateway.batches import Sender
-from django_raftsqlite.base import driver_style
+from django_raftsqlite.backend.placeholders import driver_style
 from django_raftsqlite.core.driver.connection import Connection
 from django_raftsqlite.core.exceptions import CommitOutcomeUnknown, OperationalError
 
