@@ -10,7 +10,7 @@ import time
 from types import FrameType
 
 from ..core.common.shortages import outlives_shortages
-from ..management.processes.service import StopSignals
+from ..core.common.stop_signals import StopSignals
 
 STOPPING = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
 NUDGE = signal.SIGURG

@@ -5,9 +5,9 @@ from __future__ import annotations
 import signal
 
 from ...backend.configuration.following import with_followers
+from ...core.common.stop_signals import StopSignals
 from ..arguments import Verbs, add_database
 from ..context import Context
-from ..processes.service import StopSignals
 from ..serve.hosting import POLL_SECONDS, Hosting
 
 

@@ -13,7 +13,8 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.management.processes.service import StopSignals, notify
+from django_raftsqlite.core.common.stop_signals import StopSignals
+from django_raftsqlite.management.processes.service import notify
 
 NUMBER = signal.SIGUSR1
 
