@@ -43,6 +43,7 @@ from .core.node.registry import open_node
 from .core.sqlite import forking
 from .core.sqlite.text import statements
 from .errors import ErrorWrapper, HostLost, Unavailable
+from .ops import migration_lock
 from .ops.backups.model_caches import watch_model_caches
 from .ops.checks.refusals import refuse_silent_faults
 from .ops.validation import DatabaseValidation, register_checks
@@ -51,6 +52,7 @@ __all__ = ["CursorWrapper", "Database", "DatabaseWrapper"]
 
 Database = dbapi
 
+migration_lock.install()  # here, since a project may lack the app
 register_checks()
 guard_storages()
 

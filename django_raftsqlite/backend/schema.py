@@ -35,7 +35,6 @@ from .postgresql.marker import look_up
 
 __all__ = ["DatabaseSchemaEditor"]
 
-locking.install()  # here, since a project may lack the app
 
 _MERGE_COUNTERS = """
 DELETE FROM sqlite_sequence

@@ -22,12 +22,12 @@ from django_raftsqlite.core.node.process import ProcessNode
 from django_raftsqlite.errors import LockLost, LockTimeout
 from django_raftsqlite.locks import lock
 from django_raftsqlite.management.commands import migrate
-from django_raftsqlite.ops import migration_lock as locking
+from django_raftsqlite.ops import migration_lock
 
 
 @pytest.fixture(autouse=True)
 def _as_in_production(database, monkeypatch):
-    monkeypatch.setattr(locking, "TEST", "no such setting")
+    monkeypatch.setattr(migration_lock, "TEST", "no such setting")
     yield
     call_command("migrate", "ledger", verbosity=0)
 
@@ -43,7 +43,7 @@ def is_applied() -> bool:
 
 
 def test_it_waits_for_the_lock_but_not_to_show_a_plan() -> None:
-    with lock(locking.LOCK):
+    with lock(migration_lock.LOCK):
         with pytest.raises(CommandError, match="raise --lock-wait"):
             unapply("--lock-wait", "0")
         unapply("--plan", "--lock-wait", "0")
@@ -60,7 +60,7 @@ def test_it_waits_for_the_lock_but_not_to_show_a_plan() -> None:
 )
 def test_the_lock_is_held_without_this_packages_command(run, monkeypatch, elsewhere) -> None:
     def try_lock() -> None:
-        with pytest.raises(LockTimeout), lock(locking.LOCK, wait=0):
+        with pytest.raises(LockTimeout), lock(migration_lock.LOCK, wait=0):
             pass
 
     migration = import_module("ledger.migrations.0002_lists").Migration
@@ -96,7 +96,7 @@ def test_a_migration_and_its_record_are_committed_together(monkeypatch) -> None:
 def test_nothing_is_committed_after_the_lock_was_lost() -> None:
     def take_away(sender, **_) -> None:
         if sender.label == "ledger":
-            call_command("raft", "unlock", locking.LOCK, "--yes", verbosity=0)
+            call_command("raft", "unlock", migration_lock.LOCK, "--yes", verbosity=0)
 
     pre_migrate.connect(take_away)
     try:
@@ -112,7 +112,7 @@ def test_a_migration_that_is_not_atomic_stops_writing_when_the_lock_is_lost(monk
 
     def lose_and_write(*_) -> None:
         with ThreadPoolExecutor(1) as pool:  # as another process does, on its own connection
-            pool.submit(call_command, "raft", "unlock", locking.LOCK, "--yes", verbosity=0).result()
+            pool.submit(call_command, "raft", "unlock", migration_lock.LOCK, "--yes", verbosity=0).result()
         MigrationRecorder(connection).record_applied("ledger", "written without the lock")
 
     migration = import_module("ledger.migrations.0002_lists").Migration
@@ -135,7 +135,7 @@ def test_it_waits_for_a_node_that_is_still_applying(monkeypatch) -> None:
         real(node, timeout=timeout)
 
     monkeypatch.setattr(ProcessNode, "read_barrier", slow)
-    monkeypatch.setattr(locking, "POLL_SECONDS", 0.0)
+    monkeypatch.setattr(migration_lock, "POLL_SECONDS", 0.0)
     unapply()
     assert not is_applied()
 
