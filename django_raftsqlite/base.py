@@ -44,6 +44,7 @@ from .core.sqlite import forking
 from .core.sqlite.text import statements
 from .errors import ErrorWrapper, HostLost, Unavailable
 from .ops import migration_lock
+from .ops.backups.archiving import archive_in_storage
 from .ops.backups.model_caches import watch_model_caches
 from .ops.checks.refusals import refuse_silent_faults
 from .ops.validation import DatabaseValidation, register_checks
@@ -90,6 +91,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
     introspection_class = DatabaseIntrospection
     ops_class = DatabaseOperations
     validation_class = DatabaseValidation
+    make_archive = staticmethod(archive_in_storage)
 
     compatibility = "sqlite"
     """The database whose answers the ORM gives: ``"sqlite"`` or ``"postgresql"``."""

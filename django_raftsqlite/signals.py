@@ -19,7 +19,6 @@ from django.dispatch import Signal
 
 from .core.node.events import Events, LeaderChanged, MemberChanged, NodeReady
 from .core.node.integrity.suspect import Difference
-from .ops.backups.manifest import Manifest
 
 if TYPE_CHECKING:
     from django.db.models import Model
@@ -119,7 +118,7 @@ exception, or None).
 
 
 def send_backup_finished(
-    using: str, *, node: str, place: str, manifest: Manifest | None, seconds: float, error: Exception | None
+    using: str, *, node: str, place: str, manifest: object, seconds: float, error: Exception | None
 ) -> None:
     """Send the signal."""
     DatabaseWrapper = load_backend("django_raftsqlite").DatabaseWrapper

@@ -5,15 +5,14 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from pathlib import Path
+from typing import cast
 
 from django.conf import settings
+from django.db.utils import load_backend
 
 from ...core.common.encryption import NO_KEY, KeyFile
 from ...core.common.wording import kind, listed, suggest
 from ...core.node.api import ArchiveConfig
-from ...ops.backups.archived_log import unopened_in_archive
-from ...ops.backups.places import OpenStorage
-from ...ops.backups.taking import back_up_after_switch
 from .given import Given
 
 KEYS = ("storage", "interval", "hold", "key")
@@ -53,8 +52,8 @@ def read_archive(given: Given) -> ArchiveConfig | None:
         where, fault = '["hold"]', f"is {hold!r}."
         advice = f"Write a number of bytes, 0 or more, such as {HOLD}."
     else:
-        place = OpenStorage(storage, given.alias)
-        return ArchiveConfig(place, float(interval), hold, unopened_in_archive, back_up_after_switch)
+        wrapper = load_backend("django_raftsqlite").DatabaseWrapper
+        return cast("ArchiveConfig", wrapper.make_archive(storage, given.alias, float(interval), hold))
     given.problem("E005", f'["OPTIONS"]["archive"]{where}', fault, advice)
     return None
 
