@@ -19,10 +19,10 @@ from django.db.migrations.state import ProjectState
 from ...core.sqlite.sql.create_table import definitions
 from ...core.sqlite.sql.table_keys import index_terms
 from ...core.sqlite.text import folded, names, quoted, tokens
+from ..migrating.stubs import is_stub
 from .collation.editor import switch_companions
 from .constraints import DEFERRABLE_HINT, clock_faults, deferrable_faults
 from .containers import is_array
-from .inverted.catalog import is_stub
 from .marker import BEGIN_SWITCH, END_SWITCH, MARK, UNMARK, look_up, stored_compatibility, stored_setup
 from .plain_sqlite import SCHEMA, Need, try_schema
 from .stored_values import NAMED_ROWS, Values, about_rows, key_sql

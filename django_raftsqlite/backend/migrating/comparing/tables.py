@@ -10,11 +10,11 @@ from django.db.backends.utils import strip_quotes
 
 from ....core.sqlite.sql.create_table import Clause, ColumnClauses, clauses_of, columns_of, split
 from ....core.sqlite.text import folded, quoted, tokens
-from ...postgresql.inverted.catalog import is_stub
 from ..declarations import without_stale
 from ..dropping import BY_DJANGO
 from ..rebuild import rebuild_script
 from ..stored import Part, Table, read_table
+from ..stubs import is_stub
 from .history import History
 from .rules import CHECK, INDEX, PRIMARY, UNIQUE, Rule, rules_of, words_of
 

@@ -17,7 +17,8 @@ from ....core.sqlite.sql.table_keys import index_terms
 from ....core.sqlite.text import folded, has_keyword, quoted, tokens, without_comments
 from ... import functions
 from ...functions.collation import EN_US
-from ..inverted.catalog import LookUp, is_stub
+from ...migrating.stubs import is_stub
+from ..inverted.catalog import LookUp
 
 _SCHEMA: Final = f"""
 SELECT type, name, tbl_name, sql FROM sqlite_schema

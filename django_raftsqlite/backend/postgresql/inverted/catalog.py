@@ -16,6 +16,7 @@ from ....core.common.properties import cached_property
 from ....core.sqlite.determinism.stemmer import STEMMING_FUNCTIONS, stemmer_version
 from ....core.sqlite.service_tables import INVERTED
 from ....core.sqlite.text import quoted, renamed, tokens
+from ...migrating.stubs import STUB_MARK
 
 KEYS_VERSION: Final = "1"
 
@@ -29,7 +30,6 @@ TABLES: Final = {
 }
 """The columns of each table. No table has rowids, for which the core's hooks would call Python."""
 
-STUB_MARK: Final = "WHERE 0 AND 'inverted' = "
 
 LookUp: TypeAlias = Callable[..., list[Any]]
 """A function of a statement and its parameters that returns the rows."""
@@ -47,11 +47,6 @@ def stub_condition(terms: Sequence[Term]) -> str:
     """Return the WHERE clause of a stub: an empty index on the terms' columns, which SQLite renames for us."""
     described = json.dumps([(term.kind, term.template, len(term.columns)) for term in terms])
     return STUB_MARK + apsw.format_sql_value(described.replace("%", "\\u0025"))  # Django interprets a %
-
-
-def is_stub(sql: str) -> bool:
-    """Return whether a statement creates an index without entries, with or without terms."""
-    return STUB_MARK in sql or sql.endswith("((0)) WHERE 0")
 
 
 @dataclass(frozen=True)

@@ -19,10 +19,11 @@ from ....core.common.interruptions import raise_if_interruption
 from ....core.sqlite.determinism.capabilities import scratch_connection
 from ....core.sqlite.text import located_tokens
 from ... import functions
+from ...migrating.stubs import STUB_MARK
 from ..containers import field_of, is_container
 from ..expressions.search import search_type
 from ..expressions.types import column_field, type_of, type_of_field
-from .catalog import STUB_MARK, Term, stub_condition
+from .catalog import Term, stub_condition
 
 METHODS: Final = ("gin", "gist")
 _PRIMARY_KEYS: Final = frozenset(("integer", "text", "uuid", "date", "datetime", "inet"))
