@@ -37,6 +37,7 @@ from typing import TYPE_CHECKING, Any
 
 from .core.common import logs as _logs  # noqa: F401 - before any module has a logger
 from .core.common import removed as _removed
+from .core.version import __version__
 
 if TYPE_CHECKING:
     from .backend.consistency import reads
@@ -54,7 +55,6 @@ if TYPE_CHECKING:
     )
     from .status import node_status
 
-__version__ = "0.11.0"
 
 __all__ = [
     "CommitOutcomeUnknown",

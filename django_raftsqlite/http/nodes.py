@@ -9,10 +9,10 @@ from typing import Any
 
 import apsw
 
-from .. import __version__
 from ..backend.gateway import Gateway, NodeStatus
 from ..core.common.clock import monotonic
 from ..core.exceptions import Error
+from ..core.version import __version__
 from ..status import Demands, obstacles, votes
 
 VERSION = f"v10.0.0+django-raftsqlite.{__version__}"

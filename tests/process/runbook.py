@@ -67,7 +67,7 @@ def next_version(folder: Path) -> Path:
     """Copy this package into ``folder`` as the next version, with a higher version number and one more protocol."""
     package = folder / "django_raftsqlite"
     shutil.copytree(ROOT / "django_raftsqlite", package, ignore=shutil.ignore_patterns("__pycache__"))
-    _edit(package / "__init__.py", r'^__version__ = ".*"$', '__version__ = "99.0.0"')
+    _edit(package / "core" / "version.py", r'^__version__ = ".*"$', '__version__ = "99.0.0"')
     protocol = package / "core" / "common" / "protocols.py"
     _edit(
         protocol,

@@ -10,8 +10,8 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import BaseCommand, CommandError, DjangoHelpFormatter
 from django.db import DEFAULT_DB_ALIAS
 
-from ... import __version__
 from ...core.common.wording import escape_unencodable
+from ...core.version import __version__
 from ..context import Context
 
 GROUPS = {

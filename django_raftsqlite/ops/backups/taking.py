@@ -18,7 +18,6 @@ from pathlib import Path
 
 import apsw
 
-from ... import __version__
 from ...core.common import files
 from ...core.common.clock import monotonic
 from ...core.common.encryption import OPTION, KeyFile, Undecryptable, UnusableKey
@@ -37,6 +36,7 @@ from ...core.sqlite.determinism.functions import register
 from ...core.sqlite.file.copying import BYTES_AT_ONCE, SPARE_BYTES, NoSpace, copy_database, need_space
 from ...core.sqlite.replay.restoring import UnfitFile, check_restorable
 from ...core.sqlite.tables import Archive, State, load_archive, load_database, load_state
+from ...core.version import __version__
 from ...signals import send_backup_finished
 from .keeping import NoBackup, find_backups, name_for, read_manifest
 from .manifest import SUFFIX, Manifest

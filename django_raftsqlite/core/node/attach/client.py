@@ -10,7 +10,6 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
-from .... import __version__
 from ...common.clock import monotonic
 from ...common.interruptions import InternalTimeoutError, is_interruption, on_interruption, raise_if_interruption
 from ...common.processes import describe_silence
@@ -19,6 +18,7 @@ from ...exceptions import HostLost, OperationalError
 from ...sqlite.dry_run.commands import Command, encode_command
 from ...sqlite.entry import Base, Outcome, Result, decode_outcome
 from ...sqlite.errors import StatementError
+from ...version import __version__
 from ..api import NOBODY, UNLIMITED, Author, Availability, Backend, LeaseLost, LockTimeouts, NodeConfig, Urgency
 from ..requests import Request
 from ..status_types import NodeStatus

@@ -11,7 +11,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from .... import __version__
 from ...common.clock import monotonic
 from ...common.interruptions import InternalTimeoutError
 from ...common.shortages import is_reserved, log_shortage, outlives_shortages, start_thread
@@ -19,6 +18,7 @@ from ...sqlite.dry_run.commands import decode_command
 from ...sqlite.entry import ItemKind, encode_outcome
 from ...sqlite.errors import StatementError
 from ...sqlite.replay.wellformed import check_item
+from ...version import __version__
 from ..api import Author, LockTimeouts, Moved
 from ..cluster.lease import WriteLockRequest
 from ..requests import Request

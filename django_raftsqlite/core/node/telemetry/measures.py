@@ -14,10 +14,10 @@ from typing import Any
 
 import apsw
 
-from .... import __version__
 from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.members import Members, Role
+from ...version import __version__
 from ..api import NodeConfig
 from ..events import Events, LeaderChanged, MemberChanged, NodeReady
 from ..messages.members import MemberReport

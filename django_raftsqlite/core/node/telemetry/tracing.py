@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any
 
-from .... import __version__
+from ...version import __version__
 from ..api import NodeConfig
 
 try:

@@ -43,8 +43,8 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from .... import __version__
 from ...common.addresses import split_address
+from ...version import __version__
 from ..members import ID_BYTES
 from .frames import MAX_HELLO
 
