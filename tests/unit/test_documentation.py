@@ -134,7 +134,7 @@ CORE_FOLDERS = [
 ]
 
 
-@pytest.mark.parametrize("folder", [".", *CORE_FOLDERS])
+@pytest.mark.parametrize("folder", [".", "backend", "core", "ops", *CORE_FOLDERS])
 def test_the_map_of_a_folder_names_everything_in_it(folder: str) -> None:
     package = ROOT / "django_raftsqlite" / folder
     there = {path.stem for path in package.glob("*.py")} | {path.parent.name for path in package.glob("*/*.py")}
