@@ -2,32 +2,20 @@
 
 ``ENGINE = "django_raftsqlite"``. Applications can import from here before settings are configured.
 
-The package has four parts. The modules in this folder are those that Django or users name, so their paths are fixed.
+Three folders hold the design: ``core``, ``backend`` and ``ops``. Django or users name the other entries, so their
+paths are fixed. Each row imports only from itself and from the rows below it.
 
-**The core** is the replicated database, and knows nothing of Django. Each layer imports only those after it.
+1. What Django loads: ``base`` (the database wrapper), ``apps``, ``models``, ``admin`` and ``management``.
+2. What answers HTTP requests: ``http``, ``health_check``, ``metrics``, ``urls`` and ``views``.
+3. ``ops`` has the operators' work: backups, moves and checks.
+4. The services: ``batches``, ``cache``, ``changes``, ``channels``, ``jobs``, ``keys``, ``later``, ``locks``,
+   ``middleware``, ``notices``, ``statistics`` and ``storage``.
+5. ``status`` says whether a node is ready.
+6. ``backend`` adapts Django to the core.
+7. Names with little logic: ``dbapi``, ``errors`` and ``signals``, and ``sqlite`` for the deploy steps.
+8. ``core`` is the replicated database, and never imports Django.
 
-- ``dbapi`` is the PEP 249 driver, ``node`` is one member of a cluster, ``raft`` orders log entries, and ``sqlite``
-  replays them. ``common`` and ``exceptions`` serve every layer.
-
-**The backend** connects Django to the core.
-
-- Django's own names: ``apps``, ``base``, ``client``, ``compiler``, ``creation``, ``features``, ``introspection``,
-  ``models``, ``operations``, ``schema`` (with ``migrating``) and ``validation`` (with ``checks``).
-- ``configuration`` reads the settings, ``web`` opens the nodes in a web server, and ``statistics`` runs ANALYZE.
-- ``postgresql`` gives PostgreSQL's answers, if the settings ask for them.
-  ``lossless`` borrows those of its translations without which SQLite would lose a value.
-- For applications: ``consistency``, ``errors``, ``middleware``, ``retrying``, ``signals`` and ``tokens``.
-
-**The services** are optional, and reach the core only through ``gateway``.
-
-- ``batches``, ``cache``, ``channels``, ``http``, ``jobs``, ``keys``, ``later``, ``locks``, ``notices`` and
-  ``storage``.
-
-**Operation** is what an operator runs or looks at.
-
-- ``management`` has the commands, ``backups`` takes and restores backups, ``copying`` copies rows between databases,
-  ``assessing`` finds what a move would lose, and ``machines`` changes the members.
-- ``admin``, ``health_check``, ``metrics``, ``status``, ``urls``, ``verdict`` and ``views`` show a cluster's state.
+docs/design.md follows a read, a write and a transaction through the files.
 """
 
 from __future__ import annotations

@@ -1,1 +1,11 @@
-"""Adapts Django to the core."""
+"""Adapts Django to the core. ``base.py`` in the package's root assembles these parts.
+
+- ``configuration`` reads the settings, and ``nodes`` finds the aliases and their nodes. ``web`` opens those in a web
+  server.
+- The counterparts of Django's SQLite backend: ``client``, ``compiler``, ``creation``, ``features``,
+  ``introspection``, ``operations``, ``placeholders``, and ``schema`` with ``migrating``.
+- ``postgresql`` gives PostgreSQL's answers, if the settings ask for them. Its SQL calls ``functions``.
+  ``lossless`` borrows those of its translations without which SQLite would lose a value.
+- ``consistency`` has the read levels, ``tokens`` the sessions' tokens, and ``retrying`` repeats a transaction.
+- ``gateway`` is the services' only way to the core.
+"""

@@ -1,1 +1,7 @@
-"""The operators' work."""
+"""The operators' work, which the commands, the admin's page and the HTTP API share.
+
+- ``backups`` takes and restores backups, and ``copying`` copies rows between databases.
+- ``validation`` runs the system ``checks``. ``assessment`` names what a move would lose, which ``assessing`` finds.
+- ``migration_lock`` lets one process migrate at a time, and ``machines`` changes the members.
+- ``verdict`` judges a cluster's state, and ``leaderless`` keeps the staff's pages useful without a leader.
+"""

@@ -4,7 +4,6 @@ Everything happens where Django writes SQL. Such an alias has its own features, 
 compilers, of which the SQLite setup borrows a few parts; see ``lossless``. A library's own compiler gets the
 translations too.
 
-- ``functions`` holds the SQL functions that the translated SQL calls. Every node registers them.
 - ``translations`` is the table that maps a class of expression or lookup to the function that writes its SQL.
 - ``expressions`` fills that table for ``django.db.models``, and ``contrib`` for ``django.contrib.postgres``.
 - ``containers`` stores and reads JSON and arrays.

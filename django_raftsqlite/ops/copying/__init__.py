@@ -6,4 +6,5 @@
 - ``plan`` finds each model's table and columns on both sides.
 - ``differences`` describes what a site from PostgreSQL will not keep.
 - ``copy`` fills the target, and compares it with the source.
+- ``stored`` has the SQL that reads and writes stored values.
 """

@@ -1,8 +1,8 @@
 """Expressions of PostgreSQL's type `numeric`.
 
 Such an expression has two forms. The *exact* form is the text that PostgreSQL would return, computed by the functions
-in ``functions/decimals.py``. Results and stored values use that form. The *number* form is the nearest SQLite number,
-which SQLite can compare, sort and group. The compiler's ``compile()`` always gives the number form.
+in ``backend/functions/decimals.py``. Results and stored values use that form. The *number* form is the nearest SQLite
+number, which SQLite can compare, sort and group. The compiler's ``compile()`` always gives the number form.
 
 Schemas store the SQL of this module's operators and functions, so that SQL never changes. It computes sums and
 products of small operands as floats, and calls Python for the rest. Queries try ``quick_decimals`` first.
