@@ -15,8 +15,7 @@ from django.db.backends.sqlite3.schema import DatabaseSchemaEditor as SQLiteSche
 from django.db.backends.utils import strip_quotes
 from django.db.models import DecimalField, OrderBy
 
-from .common.properties import cached_property
-from .migrating import locking
+from ..core.common.properties import cached_property
 from .migrating.advice import advice_for
 from .migrating.declarations import require_fields
 from .migrating.dropping import drop_references, drop_views, dropping_columns

@@ -250,8 +250,8 @@ def test_a_service_reaches_the_core_only_through_the_gateway(service: str) -> No
     [
         ("keys.py", "from .core.node.registry import open_node"),
         ("cache/x.py", "from .. import dbapi"),
-        ("cache/x.py", "from ..sqlite.text import quoted"),
-        ("http/x.py", "from ..sqlite.tables import load_state"),
+        ("cache/x.py", "from ..core.sqlite.text import quoted"),
+        ("http/x.py", "from ..core.sqlite.tables import load_state"),
         ("jobs/x.py", "from django_raftsqlite.core.node.api import Node"),
         ("jobs/x.py", "cursor.execute('SELECT time FROM _raftsqlite_state')"),
         ("locks.py", "connection.connection.fences = ()"),

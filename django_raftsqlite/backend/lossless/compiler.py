@@ -14,7 +14,6 @@ from django.db.models.sql import InsertQuery
 from django.db.models.sql import compiler as django_compiler
 
 from .. import compiler as plain_compiler
-from ..functions.decimals import from_sqlite, rounded
 from ..postgresql.containers import computed
 from ..postgresql.converters import read_computed
 from ..postgresql.expressions import decimals, types

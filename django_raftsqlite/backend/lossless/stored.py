@@ -15,11 +15,11 @@ from django.db import models
 from django.db.models import lookups
 from django.db.models.expressions import Col
 
+from ..functions.decimals import STORED_DIGITS, checked, from_sqlite, rounded, to_sqlite
 from ..postgresql.expressions import decimals, types, wide_decimals
 from ..postgresql.expressions.rewriting import may_repeat, walk
 from ..postgresql.expressions.sql import OPERATORS, Rewritten, by_django, fill, joined, ordinary, replaced
 from ..postgresql.expressions.types import type_of
-from ..postgresql.functions.decimals import STORED_DIGITS, checked, from_sqlite, rounded, to_sqlite
 from ..postgresql.translations import Sql
 
 _MOST_RANGES: Final = 50

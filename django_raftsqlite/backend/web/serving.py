@@ -27,13 +27,8 @@ from ...core.exceptions import OperationalError
 from ...core.node.process import ProcessNode
 from ...core.node.registry import open_node
 from ...core.node.start.greenlets import who_replaced_threads
-from ...core.node.start.members_file import is_alone
 from ..configuration import configure
-from ..exceptions import OperationalError
-from ..node.process import ProcessNode
-from ..node.registry import open_node
-from ..node.start.greenlets import who_replaced_threads
-from ..status import aliases
+from ..nodes import aliases
 
 logger = logging.getLogger("django_raftsqlite.node")
 

@@ -32,7 +32,7 @@ PINNED = re.compile(r"[\w.,\[\]-]+==[^*]+|.*@[0-9a-f]{40}\b.*|--(hash|no-index|f
 
 VERSIONS = """
 import apsw, django_raftsqlite, hashlib, json, pathlib
-from django_raftsqlite.core.sqlite.entry import NEWEST
+from django_raftsqlite.sqlite.entry import NEWEST
 files = sorted(pathlib.Path(django_raftsqlite.__file__).parent.rglob("*.py"))
 package = hashlib.sha256(b"".join(path.read_bytes() for path in files)).hexdigest()
 print(json.dumps({"package": package, "protocol": NEWEST, "sqlite": apsw.sqlite_lib_version().rpartition(".")[0]}))

@@ -12,14 +12,12 @@ from django.core.management.base import CommandError
 from django.db import connections
 
 from ...backend.postgresql.marker import SETUP
-from ...backend.postgresql.plain_sqlite import SCHEMA, Obstacles, try_schema
-from ...backups.exporting import check_target, export, latest_migrations
-from ...backups.point_in_time import NEWEST, Target
-from ...backups.restoring import restore_errors
-from ...postgresql.marker import SETUP
-from ...postgresql.plain_sqlite import SCHEMA, Obstacles, reindex, try_schema
-from ...sqlite.determinism.connections import open_for_inspection
-from ...sqlite.replay.indexes import computed_indexes
+from ...backend.postgresql.plain_sqlite import SCHEMA, Obstacles, reindex, try_schema
+from ...core.sqlite.determinism.connections import open_for_inspection
+from ...core.sqlite.replay.indexes import computed_indexes
+from ...ops.backups.exporting import check_target, export, latest_migrations
+from ...ops.backups.point_in_time import NEWEST, Target
+from ...ops.backups.restoring import restore_errors
 from ..arguments import ARCHIVED, Verbs, add_database
 from ..backup.backups import add_replacing, add_storage, backup_errors, moment, named_path, progress_for
 from ..backup.restoring import check_origins, restore

@@ -53,7 +53,7 @@ def _computed_parts(model: Any) -> Iterator[tuple[str, Any, Any]]:
 
 
 def _fault_of(model: Any, expression: Any, field: Any) -> Any:
-    from ..lossless.inexact import fault_of  # noqa: PLC0415 - most commands need none of the translations
+    from ...backend.lossless.inexact import fault_of  # noqa: PLC0415 - most commands need no translation
 
     with suppress(FieldError, TypeError, ValueError):  # Django's own checks name a faulty expression
         return fault_of(expression.resolve_expression(Query(model, alias_cols=False), allow_joins=False), field)
