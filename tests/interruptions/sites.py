@@ -68,9 +68,9 @@ class InterruptedDatabase:
         stack.callback(self.host.close)
         self.visitor, self.holder = (dbapi.Connection(self.host, timeout=scaled(3)) for _ in range(2))
         self.visitor.read_committed = self.holder.read_committed = True
-        self.visitor.execute("CREATE TABLE visit (id INTEGER PRIMARY KEY AUTOINCREMENT, n)")
         with self.connection.schema_editor() as editor:
-            editor.create_model(Item)
+            editor.create_model(Item)  # the first table gives the database its setup
+        self.visitor.execute("CREATE TABLE visit (id INTEGER PRIMARY KEY AUTOINCREMENT, n)")
         self.items.bulk_create(Item(name=str(n), open=n % 2) for n in range(ROWS))
         self.visitor.execute("ANALYZE")
         self.node = self.connection.connection.node

@@ -306,14 +306,18 @@ def test_a_query_uses_its_index(databases: Databases, name: str) -> None:
     assert "TEMP B-TREE" not in plan
 
 
-def test_an_alias_without_the_setting_sends_djangos_own_sql(databases: Databases, tmp_path: Any) -> None:
-    query = Entry.objects.filter(text__icontains="é", n__gt=F("n") + 1).annotate(x=Sum(F("price") / 3)).order_by("n")
+@pytest.mark.parametrize(("term", "is_djangos"), [(F("n") / 3, True), (F("n") + 1, False), (F("price") / 3, False)])
+def test_an_alias_without_the_setting_sends_djangos_own_sql_unless_that_could_lose_a_value(
+    databases: Databases, tmp_path: Any, term: Any, is_djangos: bool
+) -> None:
+    query = Entry.objects.filter(text__icontains="é", n__gt=F("id")).annotate(x=Sum(term)).order_by("n")
     with as_default(databases.here):
         translated = query.query.sql_with_params()
     engines = ("django_raftsqlite", "django.db.backends.sqlite3")
     handlers = (ConnectionHandler({"default": {"ENGINE": name, "NAME": tmp_path / "db"}}) for name in engines)
     plain, djangos = (query.query.get_compiler(connection=handler["default"]).as_sql() for handler in handlers)
-    assert plain == djangos != translated
+    assert (plain == djangos) is is_djangos
+    assert translated not in (plain, djangos)
 
 
 def test_distinct_fields_finds_nothing_if_no_row_can_match(databases: Databases) -> None:
