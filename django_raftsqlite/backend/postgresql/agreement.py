@@ -9,7 +9,7 @@ refuses: the file may be behind. If it raises a doubt, a read with the statement
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from contextvars import ContextVar
 from itertools import islice
 from typing import Any, NamedTuple
@@ -18,6 +18,7 @@ from weakref import WeakKeyDictionary
 import apsw
 from django.db import OperationalError
 
+from ...core.common.interruptions import suppress
 from ...core.exceptions import Error
 from ...core.sqlite.service_tables import PREFIX
 from ...core.sqlite.text import QUERIES, folded, names, tokens, traits
