@@ -33,7 +33,7 @@ from .core.node.status_types import MemberStatus, NodeFigures, NodeStatus
 from .ops.backups.drill import last_drill
 from .status import has_leader, node_figures, node_status, votes
 
-__all__ = ["FIGURES", "PREFIX", "UP", "UP_HELP", "Collector", "Figure", "Sample", "Seen", "Values", "exposition"]
+__all__ = ["FIGURES", "PREFIX", "UP", "UP_HELP", "Collector", "Figure", "Sample", "Values", "exposition"]
 
 PREFIX = "raftsqlite_"
 
@@ -52,10 +52,6 @@ class Sample:
     def members(self, read: Callable[[MemberStatus], Any]) -> Values:
         """Return one figure of each member, labelled with the member's address."""
         return [((member["address"],), read(member)) for member in self.status["members"]]
-
-
-Seen = Sample
-"""The name of :class:`Sample` in 0.1.0."""
 
 
 @dataclass(frozen=True, slots=True)

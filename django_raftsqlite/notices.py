@@ -35,7 +35,6 @@ __all__ = [
     "PAGE",
     "PATIENCE",
     "PAUSE",
-    "Bell",
     "Listener",
     "Notice",
     "Notifier",
@@ -362,20 +361,6 @@ class Notifier:
             subscriptions = tuple(self._subscriptions)
         for subscription in subscriptions:
             subscription.offer(channels, newest)
-
-
-class Bell(Notifier):
-    """A :class:`Notifier` with the names of 0.1.0, in which ``wakeups`` was called ``rung``."""
-
-    @property
-    def rung(self) -> int:
-        return self.wakeups
-
-    def wait(self, rung: int, deadline: float) -> bool:
-        return super().wait(rung, deadline)
-
-    async def wait_async(self, rung: int) -> None:
-        await super().wait_async(rung)
 
 
 _notifiers: dict[str, Notifier] = {}

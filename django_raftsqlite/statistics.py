@@ -10,12 +10,11 @@ import apsw
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
 from .backend.gateway import gateway
-from .core.common.protocols import STATISTICS_SINCE
 from .core.sqlite import service_tables
 from .core.sqlite.tables import PREFIX
 from .core.sqlite.text import quoted
 
-__all__ = ["DRAINED", "FEWEST_ROWS", "SAFE_SINCE", "analyze"]
+__all__ = ["DRAINED", "FEWEST_ROWS", "analyze"]
 
 logger = logging.getLogger("django_raftsqlite.statistics")
 
@@ -27,9 +26,6 @@ REPORTED_ROWS = 10_000
 
 DRAINED = 10
 """A table that has shrunk by more than this factor, as a queue does at night, is not in its usual state."""
-
-SAFE_SINCE = STATISTICS_SINCE
-"""The protocol of the first release whose members all use new statistics at once."""
 
 
 def analyze(alias: str = DEFAULT_DB_ALIAS) -> list[str]:

@@ -50,11 +50,6 @@ class Action:
     missing: Callable[[str], str | None] = lambda _alias: None
     grave: bool = False
 
-    @property
-    def about_member(self) -> bool:
-        """Whether each member has this button. 0.1.0 had this attribute instead of ``about``."""
-        return self.about == "member"
-
 
 def _verify(alias: str, *_: str) -> str:
     node = node_of(alias)

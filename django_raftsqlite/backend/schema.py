@@ -154,8 +154,6 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
             reconcile(self, creates=getattr(self.connection, "compatibility", None) == "postgresql")
             update_companions(self, self._missing_companions)
 
-    update_inverted_indexes = update_derived_indexes  # a released name
-
     # ---- values
 
     @cached_property

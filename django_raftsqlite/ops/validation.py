@@ -11,6 +11,7 @@ from django.db import connections
 from django.db.backends.base.validation import BaseDatabaseValidation
 
 from ..backend.configuration import TEST, Configuration, configure, find_problems
+from ..backend.configuration.purposes import only_caches
 from ..backend.consistency import reads
 from ..backend.nodes import aliases
 from ..core.node.start.members_file import is_alone
@@ -83,7 +84,7 @@ def check_deployment(
     found = list(settings.of_deployment(configurations))
     for alias, configuration in configurations.items():
         status = node.status_of(configuration.node)
-        if status is not None and not caches.only_caches(alias):
+        if status is not None and not only_caches(alias):
             found += node.of_backups(alias, status)
     return found
 

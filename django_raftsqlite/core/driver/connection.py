@@ -96,7 +96,7 @@ class Connection:
         self.run = self._executor.run
         self.run_many = self._executor.run_many
         self._counting = self._executor.counting
-        self.batchable_statement = self.plain_statement = self._executor.batchable_statement  # both were released
+        self.batchable_statement = self._executor.batchable_statement
         self.write_observers = self._executor.write_observers  # Each is called with the SQL of every write.
         self.schema = self._readers.schema
         self.forget_schema = self._readers.forget_schema

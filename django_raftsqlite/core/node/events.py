@@ -86,9 +86,6 @@ class Events:
                     start_thread(thread)
                     self._thread = thread
 
-    tell = emit
-    """The name of :meth:`emit` until 0.2.0."""
-
     def close(self, timeout: float) -> None:
         """Accept no more events, and wait up to ``timeout`` seconds for the delivery of queued ones. Idempotent."""
         with self._mutex:

@@ -158,9 +158,6 @@ class ProcessNode:
         token, who = outcome.result.rows[0]
         return int(token or 0), str(who)
 
-    ask_lock = request_lock
-    """The name of :meth:`request_lock` until 0.2.0."""
-
     def begin(
         self,
         pragmas: Mapping[str, int],

@@ -179,25 +179,6 @@ class Result:
     access_set: AccessSet | None = field(default=None, compare=False, repr=False)
     awaited: bool = field(default=False, compare=False, repr=False)
 
-    def __init__(  # noqa: PLR0917 - those of the fields
-        self,
-        columns: tuple[Column, ...] | None = None,
-        rows: list[Row] | None = None,
-        rowcount: int = -1,
-        lastrowid: int | None = None,
-        new_ids: NewIds | None = None,
-        access_set: AccessSet | None = None,
-        awaited: bool = False,
-        *,
-        footprint: AccessSet | None = None,
-    ) -> None:
-        self.columns, self.rows, self.rowcount = columns, [] if rows is None else rows, rowcount
-        self.lastrowid, self.new_ids, self.awaited = lastrowid, new_ids, awaited
-        self.access_set = access_set if footprint is None else footprint
-
-
-Result.footprint = Result.access_set  # type: ignore[attr-defined,misc]  # its name up to 0.8.0
-
 
 Answer = Result | StatementError
 """The result or error of one statement, in a request that carries several independent writes."""
@@ -379,9 +360,6 @@ class ItemKind(enum.IntEnum):
 
 _kind = cache(ItemKind)
 
-
-NEWEST = protocols.NEWEST
-"""The name under which `raft deploy` of any release looks up the newest protocol version of the installed code."""
 
 SINCE = {
     ItemKind.VERIFY: protocols.VERIFY_SINCE,

@@ -10,7 +10,6 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
 from ...backend.configuration.purposes import may_be_ours
-from ...backend.configuration.purposes import only_caches as only_caches  # noqa: PLC0414 - this is its older path
 from ...core.common.interruptions import raise_if_interruption
 
 

@@ -5,9 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from ...core.sqlite.text import quoted
-from .codecs import SEARCH_VECTOR, Codec, Convert, codec_for
-
-__all__ = ["SEARCH_VECTOR", "Codec", "Convert", "codec_for", "insert_sql", "select_sql", "where_sql"]
 
 
 def select_sql(table: str, columns: Iterable[str]) -> str:
