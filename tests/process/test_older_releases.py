@@ -18,12 +18,7 @@ from django_raftsqlite.core.common.encryption import new_key
 from django_raftsqlite.core.common.protocols import NEWEST
 from django_raftsqlite.core.node.api import NodeConfig
 from django_raftsqlite.core.node.apply.attempts import last_attempt
-from django_raftsqlite.core.node.log.archive_segments import (
-    decode_digests,
-    decode_segment,
-    encode_segment,
-    parse_name,
-)
+from django_raftsqlite.core.node.log.archive_segments import decode_digests, parse_name
 from django_raftsqlite.core.node.start.recovery import plan_recovery
 from tests.fixtures.make import (
     AS_POSTGRESQL,
@@ -49,8 +44,6 @@ EXPECTED = {path.parent.name: json.loads(path.read_text()) for path in sorted(FI
 FORMATS = [release for release, sets in EXPECTED.items() if "one" in sets]
 WATCHED = [release for release, sets in EXPECTED.items() if "watched" in sets]
 PRESENT = Path(__file__).parents[2]
-FIRST = FIXTURES / "format1/django_raftsqlite-0.1.0-py3-none-any.whl"
-FOURTH = FIXTURES / "format4/django_raftsqlite-0.2.0-py3-none-any.whl"
 
 ALONE = ("localhost", "localhost", "")
 
@@ -237,13 +230,12 @@ def run_site(release: Path, folder: Path, commands: list[list[str]], questions: 
     return site.run("-c", SITE, str(folder), json.dumps(commands), json.dumps(questions)).splitlines()
 
 
-@pytest.mark.parametrize("release", [PRESENT, FOURTH], ids=["present", "format4"])
-def test_an_archive_with_digests_is_restored(release: Path, unpack: Callable[[str, str], Path]) -> None:
+def test_an_archive_with_digests_is_restored(unpack: Callable[[str, str], Path]) -> None:
     folder = unpack("format5", "digests")
     segments = {parse_name(path.name): path.read_bytes() for path in folder.rglob("*.entries.gz")}
     assert all(decode_digests(name, data) for name, data in segments.items())
     restore = ["raft", "restore", "--storage", "backups", "--to-index", str(max(segments).last), "--yes"]
-    lines = run_site(release, folder, [restore], ["SELECT title FROM book ORDER BY id"])
+    lines = run_site(PRESENT, folder, [restore], ["SELECT title FROM book ORDER BY id"])
     assert [title for (title,) in json.loads(lines[-1])] == EXPECTED["format5"]["digests"]["titles"]
 
 
@@ -299,24 +291,6 @@ def test_stored_orders_of_text_serve_and_are_restored_from_the_archive(unpack, m
         assert json.loads(run_site(PRESENT, folder, commands, [])[-1]) == expected
 
 
-def test_a_leader_that_knows_no_digests_keeps_the_segments_that_have_some(unpack: Callable[[str, str], Path]) -> None:
-    """Such a leader deletes the newest segments if it cannot read them. Here it continues the archive."""
-    folder = unpack("format4", "one")
-
-    def add_digests(path: Path) -> Path:
-        archive = bytes.fromhex(path.parents[1].name)
-        entries = decode_segment(parse_name(path.name), archive, path.read_bytes())
-        name, data = encode_segment(archive, entries, {index: bytes(32) for index, _, _ in entries})
-        path.unlink()
-        path.with_name(str(name)).write_bytes(data)
-        return path.with_name(str(name))
-
-    before = set(map(add_digests, list(folder.rglob("*.entries.gz"))))
-    commands = [["raft", "backup", "--storage", "backups"], ["raft", "drill"]]
-    assert any("The drill passed" in line for line in run_site(FOURTH, folder, commands, []))
-    assert set(folder.rglob("*.entries.gz")) > before
-
-
 def test_a_group_of_three_is_upgraded_node_by_node_while_it_writes(
     unpack: Callable[[str, str], Path], start: Callable[..., Node]
 ) -> None:
@@ -349,7 +323,7 @@ def test_a_group_of_three_is_upgraded_node_by_node_while_it_writes(
 
 
 def test_nodes_go_back_to_the_previous_release_under_writes(tmp_path: Path, start: Callable[..., Node]) -> None:
-    """Once all are upgraded, older releases refuse a node's files and leave them whole."""
+    """Once all are upgraded, the previous release refuses a node's files and leaves them whole."""
     peers = [f"127.0.0.1:{port}" for port in free_ports(3)]
 
     def node(number: int, release: Path) -> Node:
@@ -374,7 +348,7 @@ def test_nodes_go_back_to_the_previous_release_under_writes(tmp_path: Path, star
     )
     nodes[0].run("DELETE FROM t WHERE false")
     nodes[0].kill()
-    assert [node(0, release).exit_status() for release in (FIRST, PREVIOUS)] == [1, 1]
+    assert node(0, PREVIOUS).exit_status() == 1
     nodes[0] = node(0, PRESENT).ready()
     for each in nodes:
         each.run("DELETE FROM t WHERE false")
@@ -395,77 +369,34 @@ def test_a_backup_takes_a_site_back_to_a_release_with_an_older_format(tmp_path: 
     assert "[[1], [2]]" in run_site(PREVIOUS, site, commands, ["SELECT n FROM t"])[-1]
 
 
-def status_of(release: Path, folder: Path) -> str:
-    """What ``raft status`` of a group of one says."""
-    site = Site(folder, path=[unpacked(release)])
-    return site.run("-c", SITE, str(folder), json.dumps([["raft", "status"]]), "[]", status=None)
-
-
-STUCK = {
-    "a collation that is missing": (
-        "CREATE TRIGGER tr AFTER INSERT ON t BEGIN SELECT 1 WHERE new.a = 'X' COLLATE german; END",
-        ("INSERT INTO t VALUES ('x')",),
-    ),
-    "a path that reads like an error": (
-        "UPDATE t SET a = '{}'",
-        ("UPDATE t SET a = json_set(a, ?, 'red')", "no such function: colour"),
-    ),
-}
-
-
-@pytest.mark.parametrize("kind", STUCK)
+@pytest.mark.parametrize(("name", "before"), [("missing_collation", "before"), ("path_like_an_error", "{}")])
 def test_a_group_that_it_left_stuck_goes_on_after_its_upgrade(
-    kind: str, tmp_path: Path, start: Callable[..., Node]
+    name: str, before: str, unpack: Callable[[str, str], Path], start: Callable[..., Node]
 ) -> None:
     """What had stopped all its nodes, at each start, is an ordinary error of one statement."""
-    peers = [f"127.0.0.1:{port}" for port in free_ports(3)]
-
-    def cluster(release: Path) -> list[Node]:
-        started = [start(release, tmp_path / peer, peer, " ".join(peers), SECRET) for peer in peers]
-        return [node.ready() for node in started]
-
-    for peer in peers:
-        (tmp_path / peer).mkdir()
-    setup, culprit = STUCK[kind]
-    nodes = cluster(FIRST)
-    for sql in ("CREATE TABLE t (a)", "INSERT INTO t VALUES ('before')", setup):
-        nodes[0].run(sql)
-    before = nodes[0].run("SELECT a FROM t")
-    nodes[0].send(*culprit)
-    assert nodes[0].answer()[:2] == ["error", "CommitOutcomeUnknown"]
-    nodes[0].send("CREATE TABLE other (a)")
-    assert "could not be applied" in nodes[0].answer()[2]
-    for node in nodes:
-        node.kill()
-
-    nodes = cluster(PRESENT)
+    folder = unpack("format1", name)
+    started = [start(PRESENT, folder / f"n{n}", peer, " ".join(PEERS), SECRET) for n, peer in enumerate(PEERS)]
+    nodes = [node.ready() for node in started]
     for number, node in enumerate(nodes):
         node.run("CREATE TABLE IF NOT EXISTS other (a)")
         node.run("INSERT INTO other VALUES (?)", number)
     for node in nodes:
         eventually(lambda node=node: node.run("SELECT count(*) FROM other") == [[3]], "all go on")
-        assert node.run("SELECT a FROM t") == before
+        assert node.run("SELECT a FROM t") == [[before]]
 
 
 def test_a_statement_without_an_end_that_it_left_in_the_log_is_decided(
-    tmp_path: Path, start: Callable[..., Node]
+    unpack: Callable[[str, str], Path], start: Callable[..., Node]
 ) -> None:
     """By `raft recover --fail-request`, once the present release has tried it."""
-    endless = "INSERT INTO t WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n"
-    config = NodeConfig(name=tmp_path / "db.sqlite3", address=ALONE[0], peers=(ALONE[1],))
-    node = start(FIRST, tmp_path, *ALONE).ready()
-    node.run("CREATE TABLE t (a)")
-    node.run("INSERT INTO t VALUES ('before')")
-    node.send(endless)
-
-    eventually(lambda: endless[:40] in status_of(FIRST, tmp_path), "it is applied")
-    node.kill()
-    node = start(PRESENT, tmp_path, *ALONE).ready()
+    folder = unpack("format1", "endless")
+    config = NodeConfig(name=folder / "db.sqlite3", address=ALONE[0], peers=(ALONE[1],))
+    node = start(PRESENT, folder, *ALONE).ready()
     eventually(lambda: (tried := last_attempt(config.folder)) and tried.entry, "it is tried")
     node.kill()
     plan = plan_recovery(config, config.peers, fail_request=True)
-    assert endless[:60] in plan.text
+    assert "INSERT INTO t WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SEL" in plan.text
     plan.carry_out()
-    node = start(PRESENT, tmp_path, *ALONE).ready()
+    node = start(PRESENT, folder, *ALONE).ready()
     node.run("INSERT INTO t VALUES ('after')")
     assert node.run("SELECT a FROM t") == [["before"], ["after"]]

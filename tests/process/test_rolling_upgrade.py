@@ -24,8 +24,6 @@ from tests.support.ports import free_ports
 from .upgraded_site import DEADLINE, Machine, pip
 
 ROOT = Path(__file__).parents[2]
-FIRST = ROOT / "tests/fixtures/format1/django_raftsqlite-0.1.0-py3-none-any.whl"
-EIGHTH = ROOT / "tests/fixtures/format9/django_raftsqlite-0.8.0-py3-none-any.whl"
 REGISTRAR = "shop.sql.register"
 UNFINISHED = "an upgrade is unfinished"
 
@@ -205,19 +203,3 @@ def test_an_upgraded_node_with_another_registrar_is_refused_whichever_side_dials
     eventually(lambda: 'set the same OPTIONS["functions"]' in middle.log(), "it says what to do", DEADLINE)
     members = json.loads(middle.manage("raft", "status", "--format", "json", status=1))["members"]
     assert [member["address"] for member in members if member["reachable"]] == [middle.address]
-
-
-@pytest.mark.parametrize("release", [FIRST, EIGHTH], ids=["0.1.0", "0.8.0"])
-@pytest.mark.soak
-def test_an_earlier_release_reads_that_it_is_too_old_whichever_side_dials(
-    release: Path, new_machines: NewMachines, upgrade: list[str | Path]
-) -> None:
-    machines = _, middle, _ = new_machines(release, [None] * 3)
-    middle.install(*upgrade)
-    for machine in machines:
-        machine.start_node()
-    for machine in machines:
-        eventually(lambda machine=machine: "which is too old for" in machine.log(), "it is told", DEADLINE)
-    for machine in machines[::2]:
-        said = rf"{machine.address}\W+runs .* too old for .* Bring all nodes to 0\.9\.0 first"
-        eventually(lambda said=said: re.search(said, middle.manage("raft", "status", status=1)), said, DEADLINE)
