@@ -126,7 +126,7 @@ def _modules() -> list[ModuleType]:
     package = "django_raftsqlite."
     outside = tuple(package + name for name in _OUTSIDE)
     inside = ("dbapi", "core.driver", "core.node", "core.raft", "core.sqlite", "keys", "backend.gateway.batches")
-    layers = tuple(package + name for name in inside)
+    layers = tuple(package + name for name in (*inside, "core.common.waiting"))
     return [module for name, module in sorted(sys.modules.items()) if name.startswith(layers) and name not in outside]
 
 

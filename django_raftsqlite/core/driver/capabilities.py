@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
 import weakref
 from typing import Final
 
 from ..common.clock import monotonic
+from ..common.waiting import wait_until
 from ..exceptions import NotSupportedError
 from ..node.api import Node
 from ..node.status_types import NodeStatus
@@ -61,8 +61,7 @@ def _status_when_connected(node: Node, timeout: float) -> NodeStatus:
     if not _all_connected(status):
         node.read_barrier(timeout=timeout)  # Without a majority, the write would have to wait as well.
         deadline = monotonic() + min(CONNECT_TIMEOUT_SECONDS, timeout)
-        while not _all_connected(status := node.status()) and monotonic() < deadline:
-            time.sleep(_POLL_SECONDS)
+        status = wait_until(node.status, deadline, every=_POLL_SECONDS, accept=_all_connected)
     return status
 
 

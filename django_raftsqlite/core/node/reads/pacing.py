@@ -5,10 +5,10 @@ Once one member has committed an entry, current reads on all others wait for it.
 
 from __future__ import annotations
 
-import time
 from dataclasses import dataclass
 
 from ...common.clock import monotonic
+from ...common.waiting import wait_until
 from ...raft.driver import RaftDriver
 from ..apply.applier import Applier
 from ..cluster.member_reports import MemberReports
@@ -43,8 +43,7 @@ class CommitPacing:
         self.prepared = entry.index
         self.driver.call(self.reports.announce)
         deadline = monotonic() + min(entry.seconds, MAX_DELAY_SECONDS)
-        while monotonic() < deadline and not self.applier.closing and self._spares_reads(entry.index):
-            time.sleep(POLL_SECONDS)
+        wait_until(lambda: self.applier.closing or not self._spares_reads(entry.index), deadline, every=POLL_SECONDS)
 
     def _spares_reads(self, index: int) -> bool:
         """Return whether some voter is still executing the entry, and its reads can pass that entry meanwhile."""
