@@ -244,8 +244,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
     def set_autocommit(self, autocommit: bool, force_begin_transaction_with_broken_autocommit: bool = False) -> None:
         driver = self.connection
         ends_block = autocommit and self._has_begun and not (self.autocommit or self.in_atomic_block)
-        is_manual = self.compatibility == "postgresql" and not (ends_block or self.autocommit or self.in_atomic_block)
-        if autocommit and is_manual and driver is not None and driver.transaction and driver.transaction.has_written:
+        if autocommit and not ends_block and self._has_manual_writes():
             raise ProgrammingError("A transaction is open: call commit() or rollback() before set_autocommit(True).")
         if not (autocommit or self.in_atomic_block):
             self._has_begun = force_begin_transaction_with_broken_autocommit
@@ -259,6 +258,13 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
                 self.rollback()
                 super().set_autocommit(autocommit)
             raise
+
+    def _has_manual_writes(self) -> bool:
+        """Return whether a transaction outside ``atomic()`` has written, in the PostgreSQL setup."""
+        if self.compatibility != "postgresql" or self.autocommit or self.in_atomic_block:
+            return False
+        driver = self.connection
+        return bool(driver is not None and driver.transaction and driver.transaction.has_written)
 
     def _savepoint_allowed(self) -> bool:
         return self.in_atomic_block or not (self.compatibility == "sqlite" or self.get_autocommit())

@@ -345,17 +345,26 @@ def _routes(model: Any, followed: Sequence[Any]) -> Iterator[tuple[Any, Any, Any
     for parent in model._meta.get_parent_list():
         if table_of(parent) not in map(table_of, _with_same_key(model)):
             yield parent._meta.pk, model, parent._meta.pk
-    fields = (field for each in model._meta.apps.get_models() for field in each._meta.local_many_to_many)
-    owners = [
-        field.model for field in fields if (link := field.remote_field.through) and table_of(link) == table_of(model)
-    ]
-    if owners:
-        links = [(each, each.related_model._meta.concrete_model) for each in model._meta.fields if each.is_relation]
-        generic = [each.fk_field for each in model._meta.private_fields if hasattr(each, "fk_field")]  # django-taggit
-        links += [(model._meta.get_field(name), owner) for name in generic for owner in owners]
+    if owners := _owners_of_links(model):
+        links = _links(model, owners)
         ends = [(link, to, end) for link, to in links for end in followed if issubclass(end, to)]
         for link, to, end in ends or [(link, to, to) for link, to in links if to is model._meta.auto_created]:
             yield link, end, link.target_field if link.is_relation else to._meta.pk
+
+
+def _owners_of_links(model: Any) -> list[Any]:
+    """Return the models that have a many-to-many field whose links are the rows of ``model``."""
+    fields = (field for each in model._meta.apps.get_models() for field in each._meta.local_many_to_many)
+    return [
+        field.model for field in fields if (link := field.remote_field.through) and table_of(link) == table_of(model)
+    ]
+
+
+def _links(model: Any, owners: list[Any]) -> list[tuple[Any, Any]]:
+    """Return each field of a table of links that refers to rows, with the model of those rows."""
+    links = [(each, each.related_model._meta.concrete_model) for each in model._meta.fields if each.is_relation]
+    generic = [each.fk_field for each in model._meta.private_fields if hasattr(each, "fk_field")]  # django-taggit
+    return links + [(model._meta.get_field(name), owner) for name in generic for owner in owners]
 
 
 def _read_value(connection: Any, field: Any, stored: Any) -> Any:

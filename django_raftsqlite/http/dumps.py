@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import Any
 
 import apsw
@@ -52,14 +52,21 @@ def dump(connection: SQLiteConnection, names: Collection[str] = ()) -> Iterator[
                 yield from _rows(connection, name, rowids=not without_rowid)
     for name, *_ in listed:  # SQLite's own rows come last, since loading a table changes them
         if name in _SQLITES:
-            before, columns = _SQLITES[name]
-            found: Any = connection.execute(f"SELECT {columns} FROM {name}")
-            if rows := [row for table, *row in found if is_wanted(table)]:
-                yield before.format(",".join(row[0] for row in rows))
-                yield from (f'INSERT INTO "{name}" VALUES({",".join(row)});\n' for row in rows)
-    found = connection.execute("SELECT name, tbl_name, sql FROM sqlite_schema WHERE type != 'table' AND sql NOT NULL")
+            yield from _sqlites_rows(connection, name, is_wanted)
+    found: Any = connection.execute(
+        "SELECT name, tbl_name, sql FROM sqlite_schema WHERE type != 'table' AND sql NOT NULL"
+    )
     yield from (_ended(sql) for name, table, sql in found if is_wanted(table) and not name.startswith(OURS))
     yield "COMMIT;\n"
+
+
+def _sqlites_rows(connection: SQLiteConnection, name: str, is_wanted: Callable[[str], bool]) -> Iterator[str]:
+    """Yield the rows that one of SQLite's own tables has about the wanted tables."""
+    before, columns = _SQLITES[name]
+    found: Any = connection.execute(f"SELECT {columns} FROM {name}")
+    if rows := [row for table, *row in found if is_wanted(table)]:
+        yield before.format(",".join(row[0] for row in rows))
+        yield from (f'INSERT INTO "{name}" VALUES({",".join(row)});\n' for row in rows)
 
 
 def _ended(sql: str) -> str:
@@ -78,6 +85,15 @@ def _literal(value: bytes | str, encoding: str) -> str:
     return f"replace({literal},char(65533),char(13))" if "\r\n" in text else literal
 
 
+def _name_of_rowid(connection: SQLiteConnection, name: str, described: list[Any]) -> str | None:
+    """Return a name for a table's rowid, or None if a column is the rowid, or columns have taken all its names."""
+    key_index = connection.execute("SELECT 1 FROM pragma_index_list(?) WHERE origin = 'pk'", (name,)).fetchall()
+    if any(key for _, key, _ in described) and not key_index:  # an INTEGER PRIMARY KEY is the rowid
+        return None
+    taken = {column.lower() for column, _, _ in described}
+    return next((each for each in _ROWID if each not in taken), None)
+
+
 def _rows(connection: SQLiteConnection, name: str, *, rowids: bool, kind: str = "") -> Iterator[str]:
     """Yield an INSERT for each row. It names the rowid if SQLite would choose another, or for a ``kind``."""
     table = quoted(name)
@@ -85,11 +101,7 @@ def _rows(connection: SQLiteConnection, name: str, *, rowids: bool, kind: str = 
     columns = [quoted(column) for column, _, hidden in described if not hidden]
     if kind == "fts4" and described[-1][0] != "__langid":  # the hidden column of the option `languageid`
         columns.append(quoted(described[-1][0]))
-    taken = {column.lower() for column, _, _ in described}
-    rowid = next((each for each in _ROWID if each not in taken), None) if rowids else None
-    key_index = connection.execute("SELECT 1 FROM pragma_index_list(?) WHERE origin = 'pk'", (name,)).fetchall()
-    if any(key for _, key, _ in described) and not key_index:  # an INTEGER PRIMARY KEY is the rowid
-        rowid = None
+    rowid = _name_of_rowid(connection, name, described) if rowids else None
     values = ", ".join(_VALUE.format(column) for column in columns)
     order = f"ORDER BY {rowid}" if rowid else ""
     rows: Any = connection.execute(f"SELECT {rowid or 'NULL'}, {values} FROM {table} {order}")

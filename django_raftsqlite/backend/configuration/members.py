@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from ...core.common.addresses import parse_address
 from ...core.common.wording import kind
 from .discovery import Discovery, Misspelt, is_url
@@ -37,6 +39,11 @@ def read_members(given: Given) -> tuple[str, tuple[str, ...]]:
     if peers is None or join is not None or is_url(peers):
         own = node if good else LOCALHOST
         return own, (own,) if join is None and peers is None else ()
+    return _among_peers(given, node, peers, good=good)
+
+
+def _among_peers(given: Given, node: str, peers: Any, *, good: bool) -> tuple[str, tuple[str, ...]]:
+    """Return the node and the written list of ``peers``, or a group of one if either is wrong."""
     advice = (
         'Write a list of all voting members, this node included, such as ["127.0.0.1:7101", "127.0.0.1:7102", '
         '"127.0.0.1:7103"]; leave it out for a standalone node.'

@@ -71,6 +71,10 @@ def _listed(unit: str) -> tuple[str, list[bytes]]:
     return "." if point in _GLIBC_IDEOGRAPHS else "?", [implicit_weight(point), _PLAIN, _PLAIN]
 
 
+def _in_icu(unit: str) -> list[bytes]:
+    return [*_listed(unit)[1], unit.encode()]
+
+
 def _in_glibc(unit: str) -> list[bytes]:
     kind, levels = _listed(unit)
     if kind == "?":
@@ -100,7 +104,8 @@ class _Weights(dict[str, list[bytes]]):
         return [letters, accents.rstrip(_PLAIN), cases.rstrip(_PLAIN), spelling]
 
 
-_IN_ICU, _IN_GLIBC = _Weights(lambda unit: [*_listed(unit)[1], unit.encode()]), _Weights(_in_glibc)
+_IN_ICU = _Weights(_in_icu)
+_IN_GLIBC = _Weights(_in_glibc)
 
 
 @cache

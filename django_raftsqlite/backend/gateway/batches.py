@@ -300,23 +300,30 @@ class Sender:
             if monotonic() >= rest[0].deadline:
                 rest.popleft().answers.set_exception(_too_late())
                 continue
-            together: list[tuple[Batch, list[Statement]]] = []
             schema = connection.schema()
-            for batch in rest:
-                if batch.limit or batch.needs_rollback(schema) or batch.fences != rest[0].fences:
-                    break  # Fences apply to the whole request.
-                if self._in_outage and abs(batch.deadline - rest[0].deadline) > GRACE_SECONDS / 4:
-                    break  # Each caller must learn by its own deadline that its batch was not sent.
-                statements = [connection.batchable_statement(*asked, schema) for asked in batch.statements]
-                plain = [statement for statement in statements if statement is not None]
-                if len(plain) != len(statements):
-                    break
-                together.append((batch, plain))
+            together = self._combinable(connection, rest, schema)
             if not together:
                 self._run_alone(rest.popleft())
             elif self._send_together(connection, together, schema):
                 for _ in together:
                     rest.popleft()
+
+    def _combinable(
+        self, connection: Connection, rest: deque[Batch], schema: Schema
+    ) -> list[tuple[Batch, list[Statement]]]:
+        """Return the first batches of ``rest`` that can share one request, each with its direct writes."""
+        together: list[tuple[Batch, list[Statement]]] = []
+        for batch in rest:
+            if batch.limit or batch.needs_rollback(schema) or batch.fences != rest[0].fences:
+                break  # Fences apply to the whole request.
+            if self._in_outage and abs(batch.deadline - rest[0].deadline) > GRACE_SECONDS / 4:
+                break  # Each caller must learn by its own deadline that its batch was not sent.
+            statements = [connection.batchable_statement(*asked, schema) for asked in batch.statements]
+            plain = [statement for statement in statements if statement is not None]
+            if len(plain) != len(statements):
+                break
+            together.append((batch, plain))
+        return together
 
     def _send_together(
         self, connection: Connection, together: list[tuple[Batch, list[Statement]]], schema: Schema
@@ -326,18 +333,8 @@ class Sender:
         Return False, with nothing executed, if the ``schema`` has changed.
         """
         batches = [batch for batch, _ in together]
-        texts = {statement.sql for _, statements in together for statement in statements}
         try:
-            groups = iter(
-                self._ordered.submit_groups(
-                    [statement for _, statements in together for statement in statements],
-                    [size for batch in batches for size in batch.groups],
-                    timeout=max(max(batch.deadline for batch in batches) - monotonic(), MIN_WAIT_SECONDS),
-                    definitions=schema.definitions,
-                    access=Access(sorted({lock for sql in texts for lock in schema.table_locks(sql)})),
-                    fences=batches[0].fences,
-                )
-            )
+            groups = self._submit(together, schema)
         except LeaseLost:
             connection.forget_schema()
             return False
@@ -347,18 +344,37 @@ class Sender:
                 self._run_alone(batch)
             return True
         except Error as error:
-            self._in_outage = isinstance(error, Unavailable | CommitOutcomeUnknown)
-            for batch in batches:
-                if isinstance(error, WriteAborted) and len(batches) > 1 and monotonic() < batch.deadline:
-                    self._run_alone(_tried_first(batch))  # Any of the batches may have caused the abort.
-                else:
-                    batch.answers.set_exception(error)
+            self._fail_together(batches, error)
             return True
         self._in_outage = False
         for batch in batches:
             answers = [answer for _ in batch.groups for answer in next(groups)]
             batch.answers.set_result([from_statement(a) if isinstance(a, StatementError) else a for a in answers])
         return True
+
+    def _submit(self, together: list[tuple[Batch, list[Statement]]], schema: Schema) -> Iterator[list[Answer]]:
+        """Send one request, and return the answers of each group of statements, in order."""
+        batches = [batch for batch, _ in together]
+        statements = [statement for _, of_batch in together for statement in of_batch]
+        texts = {statement.sql for statement in statements}
+        groups = self._ordered.submit_groups(
+            statements,
+            [size for batch in batches for size in batch.groups],
+            timeout=max(max(batch.deadline for batch in batches) - monotonic(), MIN_WAIT_SECONDS),
+            definitions=schema.definitions,
+            access=Access(sorted({lock for sql in texts for lock in schema.table_locks(sql)})),
+            fences=batches[0].fences,
+        )
+        return iter(groups)
+
+    def _fail_together(self, batches: list[Batch], error: Error) -> None:
+        """Give each batch the ``error`` of their request, or run it alone if another may have caused that."""
+        self._in_outage = isinstance(error, Unavailable | CommitOutcomeUnknown)
+        for batch in batches:
+            if isinstance(error, WriteAborted) and len(batches) > 1 and monotonic() < batch.deadline:
+                self._run_alone(_tried_first(batch))  # Any of the batches may have caused the abort.
+            else:
+                batch.answers.set_exception(error)
 
     def _run_alone(self, batch: Batch) -> None:
         """Run one batch on a new connection, so that no connection state carries over to later batches."""

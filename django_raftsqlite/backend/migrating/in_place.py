@@ -66,10 +66,8 @@ class InPlace:
             definition += " NULL" if field.null else " NOT NULL"
         with editor.one_transaction():
             self._alter(model, f"ADD COLUMN {self._quote(field.column)} {definition}", field)
-            if rewrites_rows and default is not None:
-                self._fill(model, field, editor.prepare_default(default))
-            if rewrites_rows and not field.null:
-                self._set_not_null(model, field)
+            if rewrites_rows:
+                self._fill_new_column(model, field, default)
             for statement in editor._field_indexes_sql(model, field):
                 editor.execute(statement, None)
         return True
@@ -77,24 +75,14 @@ class InPlace:
     def alter_field(self, model: Any, old: Any, new: Any) -> bool:
         """Change ``null``, ``db_index``, or something that SQLite does not enforce, such as ``max_length``."""
         editor = self._editor
-        if old.generated or new.generated or self._fixed_parts(model, old) != self._fixed_parts(model, new):
+        if not self._can_alter(model, old, new):
             return False
-        if new.unique and self._type(old) != self._type(new) and any(_related_non_m2m_objects(old, new)):
-            return False  # a key and the columns that refer to it keep the same declared type
-        if not self._keeps_expressions(model, new) or not self._may_skip_rebuild(model, instead=old):
-            return False
-        if new.null and not new.has_db_default() and self._has_stored_default(model, old):
-            return False  # an INSERT that omits the column must now store NULL
         before, after = self._indexes(model, old), self._indexes(model, new)
         with editor.one_transaction():
             for name in before.keys() - after.keys():
                 editor.execute(f"DROP INDEX {self._quote(name)}", None)
             if old.null and not new.null:
-                if new.has_db_default():
-                    self._fill(model, new, editor.db_default_sql(new)[0])
-                elif (default := editor.effective_default(new)) is not None:
-                    self._fill(model, new, editor.prepare_default(default))
-                self._set_not_null(model, new)
+                self._forbid_null(model, new)
             elif new.null and not old.null:
                 self._alter(model, f"ALTER COLUMN {self._quote(new.column)} DROP NOT NULL", new)
             for name in after.keys() - before.keys():
@@ -138,6 +126,22 @@ class InPlace:
     def _alter(self, model: Any, change: str, field: Any, kind: str = "CHECK") -> None:
         with _naming(f"{kind} constraint failed: {model._meta.db_table}.{field.column}", model):
             self._editor.execute(f"ALTER TABLE {self._quote(model._meta.db_table)} {change}", None)
+
+    def _fill_new_column(self, model: Any, field: Any, default: object) -> None:
+        """Write the ``default`` into the existing rows, after which the column can be NOT NULL."""
+        if default is not None:
+            self._fill(model, field, self._editor.prepare_default(default))
+        if not field.null:
+            self._set_not_null(model, field)
+
+    def _forbid_null(self, model: Any, field: Any) -> None:
+        """Replace the column's NULLs with the field's default, if it has one, and make the column NOT NULL."""
+        editor = self._editor
+        if field.has_db_default():
+            self._fill(model, field, editor.db_default_sql(field)[0])
+        elif (default := editor.effective_default(field)) is not None:
+            self._fill(model, field, editor.prepare_default(default))
+        self._set_not_null(model, field)
 
     def _set_not_null(self, model: Any, field: Any) -> None:
         self._alter(model, f"ALTER COLUMN {self._quote(field.column)} SET NOT NULL", field, "NOT NULL")
@@ -189,6 +193,16 @@ class InPlace:
         if field.has_db_default() and not isinstance(field._db_default_expression, Value):
             return False
         return not field.db_type_suffix(self._editor.connection)
+
+    def _can_alter(self, model: Any, old: Any, new: Any) -> bool:
+        if old.generated or new.generated or self._fixed_parts(model, old) != self._fixed_parts(model, new):
+            return False
+        if new.unique and self._type(old) != self._type(new) and any(_related_non_m2m_objects(old, new)):
+            return False  # a key and the columns that refer to it keep the same declared type
+        if not self._keeps_expressions(model, new) or not self._may_skip_rebuild(model, instead=old):
+            return False
+        # An INSERT that omits the column must now store NULL.
+        return not (new.null and not new.has_db_default() and self._has_stored_default(model, old))
 
     def _is_large(self, model: Any) -> bool:
         query = f"SELECT 1 FROM {self._quote(model._meta.db_table)} LIMIT 1 OFFSET {FILLED_ROWS}"
@@ -243,18 +257,29 @@ class InPlace:
             return False
         if editor.collect_sql:
             return True  # for sqlmigrate, the table may be in any state
-        fields = {field.name: field for field in meta.local_concrete_fields if self._type(field)}
-        if without is not None:
-            fields.pop(without.name, None)
-        if instead is not None:
-            fields[instead.name] = instead
+        fields = self._stored_fields(model, without, instead)
         columns = set(editor.look_up('SELECT name, "notnull" FROM pragma_table_xinfo(?)', meta.db_table))
-        wanted = {(field.column, not field.null and not field.generated) for field in fields.values()}
+        wanted = {(field.column, not field.null and not field.generated) for field in fields}
         others = {name for name, _ in columns - wanted}
         # A rebuild would keep other columns too. It marks them, which is worth its time only for a small table.
         if not wanted <= columns or (others and not self._is_large(model)):
             return False
-        declared = {name for field in fields.values() for name in self._indexes(model, field)}
+        return self._has_declared_indexes(model, fields, others)
+
+    def _stored_fields(self, model: Any, without: Any, instead: Any) -> list[Any]:
+        """Return the fields whose columns the table should have before the change."""
+        fields = {field.name: field for field in model._meta.local_concrete_fields if self._type(field)}
+        if without is not None:
+            fields.pop(without.name, None)
+        if instead is not None:
+            fields[instead.name] = instead
+        return list(fields.values())
+
+    def _has_declared_indexes(self, model: Any, fields: list[Any], others: set[str]) -> bool:
+        """Return whether the table has just the declared indexes, apart from those of the columns in ``others``."""
+        editor = self._editor
+        meta = model._meta
+        declared = {name for field in fields for name in self._indexes(model, field)}
         with without_stale(model):
             declared |= {index.name for index in meta.indexes}
             for names in meta.unique_together:

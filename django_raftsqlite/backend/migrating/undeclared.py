@@ -63,28 +63,42 @@ class Undeclared:
     @contextmanager
     def across_rebuild(self, rebuild: Rebuild) -> Iterator[list[Clause]]:
         """Yield the clauses that the new table must have too, and create the indexes and triggers after the block."""
-        altered, removed = rebuild.altered, rebuild.deleted
-        editor, table = self._editor, self._read()
-        users = needing(editor, table, _column(removed)) if removed else table._replace(clauses=[], parts=[])
-        changes = [*altered, *[(removed, None)] * bool(removed)]
-        found = [each for each in self._undeclared(table) if not any(self._settles(each, *pair) for pair in changes)]
-        gone = [each for each in found if each in (*users.clauses, *users.parts)]
-        others = [each for each in found if each not in gone]
+        altered = rebuild.altered
+        removed = rebuild.deleted
+        editor = self._editor
+        table = self._read()
+        gone, others = self._gone_and_others(table, altered, removed)
         kept = self._kept(table, others, altered)
         parts = [each for each in kept.values() if isinstance(each, Part)]
         ended = self._labels(each for each in others if each not in kept)
         rebuild.given_up |= {name for _, name in (*ended, *map(_label, gone))}
         if any(part.kind == "trigger" for part in parts):  # `*`, or an INSERT without names, goes by position
-            renamed = {_column(old): _column(new) for old, new in altered}
-            rebuild.order = [renamed.get(column, column) for column in table.columns]
+            rebuild.order = _renamed_columns(table, altered)
         # SQLite renames no table while a trigger names a missing one.
         with without_parts(editor, with_siblings(editor, [part for part in parts if part.table != self._table])):
             yield _as_kept([each for each in kept.values() if isinstance(each, Clause)])
-        present = {_label(part) for part in read_table(editor, self._table).parts} if parts else set()
+        self._create_missing(parts)
+        self.name_as_kept(kept)
+        self._warn_of_drops(gone, removed, ended)
+
+    def _gone_and_others(
+        self, table: Table, altered: Sequence[tuple[Any, Any]], removed: Any
+    ) -> tuple[list[Piece], list[Piece]]:
+        """Return the undeclared pieces that need the ``removed`` field's column, and those that do not."""
+        users = needing(self._editor, table, _column(removed)) if removed else table._replace(clauses=[], parts=[])
+        changes = [*altered, (removed, None)] if removed else altered
+        found = [each for each in self._undeclared(table) if not any(self._settles(each, *pair) for pair in changes)]
+        gone = [each for each in found if each in (*users.clauses, *users.parts)]
+        return gone, [each for each in found if each not in gone]
+
+    def _create_missing(self, parts: list[Part]) -> None:
+        """Create those of the kept indexes and triggers that the new table lacks."""
+        present = {_label(part) for part in read_table(self._editor, self._table).parts} if parts else set()
         for part in parts:
             if _label(part) not in present:
-                editor.execute(_marked(part.sql), None)
-        self.name_as_kept(kept)
+                self._editor.execute(_marked(part.sql), None)
+
+    def _warn_of_drops(self, gone: list[Piece], removed: Any, ended: list[tuple[str, str]]) -> None:
         for each in gone:
             warn_of_drop(*_label(each), self._table, needs(removed.column))
         for kind, name in ended:
@@ -198,6 +212,12 @@ class KeepingUndeclared(Participant):
 
     def clauses(self) -> Sequence[Clause]:
         return self._kept
+
+
+def _renamed_columns(table: Table, altered: Sequence[tuple[Any, Any]]) -> list[str]:
+    """Return a table's columns in their stored order, with the names that the altered fields give them."""
+    renamed = {_column(old): _column(new) for old, new in altered}
+    return [renamed.get(column, column) for column in table.columns]
 
 
 def _column(field: Any) -> str:

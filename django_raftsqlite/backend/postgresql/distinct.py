@@ -50,21 +50,29 @@ def _ordering(compiler: Any, order_by: list[Any]) -> list[tuple[Sql, str]]:
     return found
 
 
-def numbering_columns(compiler: Any, order_by: list[Any]) -> tuple[list[Any], str]:
-    """Return the columns to add to the inner query, and the outer query's ORDER BY, which names those columns."""
-    nodes, ordering = _keys(compiler), _ordering(compiler, order_by)
-    compiled = (ordinary(sort_key(each, compiler), compiler) for each in nodes)
-    keys: list[Sql] = [(sql, list(params)) for sql, params in compiled]
+def _with_all_keys(ordering: list[tuple[Sql, str]], keys: list[Sql]) -> list[tuple[Sql, str]]:
+    """Return an order with the keys that it lacks at its end. As on PostgreSQL, no other term may precede a key."""
     values = [value for value, _ in ordering]
     leading = next((place for place, value in enumerate(values) if value not in keys), None)
     if leading is not None and any(key not in values[:leading] for key in keys):
         raise ProgrammingError("SELECT DISTINCT ON expressions must match initial ORDER BY expressions")
-    ordering += [(key, " ASC NULLS LAST") for key in keys if key not in values]
-    within = [fill(f"{{0}}{direction}", value) for value, direction in ordering if value not in keys]
+    return ordering + [(key, " ASC NULLS LAST") for key in keys if key not in values]
+
+
+def _place_in_group(keys: list[Sql], within: list[Sql]) -> Sql:
     window = "PARTITION BY {0} ORDER BY {1}" if within else "PARTITION BY {0}"
-    columns = [
-        (None, fill(f"row_number() OVER ({window})", joined(", ", keys), joined(", ", within)), "place in group")
-    ]
+    return fill(f"row_number() OVER ({window})", joined(", ", keys), joined(", ", within))
+
+
+def numbering_columns(compiler: Any, order_by: list[Any]) -> tuple[list[Any], str]:
+    """Return the columns to add to the inner query, and the outer query's ORDER BY, which names those columns."""
+    nodes = _keys(compiler)
+    ordering = _ordering(compiler, order_by)
+    compiled = (ordinary(sort_key(each, compiler), compiler) for each in nodes)
+    keys: list[Sql] = [(sql, list(params)) for sql, params in compiled]
+    ordering = _with_all_keys(ordering, keys)
+    within = [fill(f"{{0}}{direction}", value) for value, direction in ordering if value not in keys]
+    columns = [(None, _place_in_group(keys, within), "place in group")]
     outer = [(value, direction) for value, direction in ordering if value in keys]
     columns += [(None, value, f"group {place}") for place, (value, _) in enumerate(outer)]
     order_of_groups = [f'"group {place}"{direction}' for place, (_, direction) in enumerate(outer)]

@@ -139,6 +139,16 @@ class GroupingByKeys:
         return order_by, [self.compile(each) for each in (*columns, *missing)]
 
 
+def _is_extreme_of_index(node: Any, compiler: Any) -> bool:
+    """Return whether a node is a minimum or maximum that SQLite finds at an end of an index of the query's table."""
+    if type(node) not in {models.Min, models.Max} or node.filter or writes_own_sql(node):
+        return False
+    (column,) = node.source_expressions
+    if type_of(column).kind in {"json", "inet", "other"} or not lead_an_index([column], compiler.where):
+        return False
+    return column.alias in compiler.query.alias_map  # and not of an outer query
+
+
 def source_of_extremes(compiler: Any) -> Sql | None:
     """Return FROM and WHERE if a query selects only several minima and maxima of indexed columns, or else None.
 
@@ -150,13 +160,7 @@ def source_of_extremes(compiler: Any) -> Sql | None:
     inputs = [each for node, _, _ in compiler.select for each in _inputs(node)]
     if len(inputs) < 2 or query.count_active_tables() != 1 or compiler.having or compiler.qualify:
         return None
-    for node in inputs:
-        if type(node) not in {models.Min, models.Max} or node.filter or writes_own_sql(node):
-            return None
-        (column,) = node.source_expressions
-        if type_of(column).kind in {"json", "inet", "other"} or not lead_an_index([column], compiler.where):
-            return None
-        if column.alias not in query.alias_map:  # of an outer query
-            return None
+    if not all(_is_extreme_of_index(node, compiler) for node in inputs):
+        return None
     found = rows_and_condition(compiler) if compiler.takes(Shortcut.GROUPING) else None
     return found and fill("{0} WHERE {1}", *found)

@@ -34,12 +34,10 @@ _COLUMNS = "SELECT lower(c.name) FROM pragma_table_list(?1) t, pragma_table_info
 def switch(connection: Any, inform: Callable[[str], None]) -> list[str]:
     """Do what is still needed, and return what is in the way. An empty list means that the database agrees."""
     stored = stored_models(connection)
-    faults = [fault for model in stored for fault in unsupported(connection, model)]
-    if faults := [*faults, *_declared_collations(connection, stored)]:
+    if faults := _faults_of_models(connection, stored):
         return faults
     former = stored_compatibility(connection) or connection.compatibility
-    fields = [field for model in stored for field in model._meta.local_concrete_fields if field.db_type(connection)]
-    fields += _unmigrated_fields(connection, stored)
+    fields = _fields_with_columns(connection, stored)
     if former != connection.compatibility and stored_setup(connection) == former:
         if faults := _foreseen_faults(connection, stored, fields, former):
             return faults
@@ -49,21 +47,43 @@ def switch(connection: Any, inform: Callable[[str], None]) -> list[str]:
         tables = [Table(connection, model) for model in stored]
         if faults := [*faults, *(fault for table in tables for fault in table.faults())]:
             return faults
-        for table in tables:
-            if changes := list(table.changes()):
-                inform("\n".join(changes))
-                with connection.schema_editor() as editor:
-                    table.change(editor)
-    faults, rewritten = _rewrite_values(connection, fields, former, lambda _: None)
-    if rewritten:
-        faults.append("New values have the former form. Does a process still run with the former setting?")
-    faults += (f"still to do: {line}" for model in stored for line in Table(connection, model).changes())
+        _change_tables(connection, tables, inform)
+    faults = _left_to_do(connection, stored, fields, former)
     switch_companions(connection, inform)
     parts = dict.fromkeys(need.part for need in _left_from_options(connection))
     faults += (f"{part} needs the setting: change or drop it by a migration" for part in parts)
     if not faults:
         look_up(connection, MARK if connection.compatibility == "postgresql" else UNMARK)
         look_up(connection, END_SWITCH)
+    return faults
+
+
+def _faults_of_models(connection: Any, stored: list[Any]) -> list[str]:
+    """Name the parts of the models that cannot work with the alias's setting."""
+    faults = [fault for model in stored for fault in unsupported(connection, model)]
+    return [*faults, *_declared_collations(connection, stored)]
+
+
+def _fields_with_columns(connection: Any, stored: list[Any]) -> list[Any]:
+    fields = [field for model in stored for field in model._meta.local_concrete_fields if field.db_type(connection)]
+    return [*fields, *_unmigrated_fields(connection, stored)]
+
+
+def _change_tables(connection: Any, tables: list[Table], inform: Callable[[str], None]) -> None:
+    """Change each table that needs it, in a schema editor of its own."""
+    for table in tables:
+        if changes := list(table.changes()):
+            inform("\n".join(changes))
+            with connection.schema_editor() as editor:
+                table.change(editor)
+
+
+def _left_to_do(connection: Any, stored: list[Any], fields: list[Any], former: str) -> list[str]:
+    """Rewrite the values once more, and name the values and tables that did not agree after the first pass."""
+    faults, rewritten = _rewrite_values(connection, fields, former, lambda _: None)
+    if rewritten:
+        faults.append("New values have the former form. Does a process still run with the former setting?")
+    faults += (f"still to do: {line}" for model in stored for line in Table(connection, model).changes())
     return faults
 
 

@@ -171,7 +171,7 @@ class Comparison:
             return "NULL"  # the project's function might write
         return str(editor.prepare_default(editor.effective_default(field)))
 
-    def _compare_column(self, column: ColumnClauses, wanted: ColumnClauses) -> None:
+    def _compare_null(self, column: ColumnClauses, wanted: ColumnClauses) -> None:
         is_required = bool(wanted.having("NOT"))
         is_automatic = self._fields[folded(column.name)] is self._model._meta.auto_field
         is_exempt = is_automatic or _is_generated(column) or (column.having("PRIMARY") and self._refuses_null_key)
@@ -179,9 +179,12 @@ class Comparison:
             what = f"The column {column.name} {'allows' if is_required else 'refuses'} NULL, unlike its field."
             if is_required or self._may_mend(what, self._cause(column.name), f"allows NULL in {column.name}"):
                 self._differ(what, self._set_null(column, wanted.having("NOT")))
+
+    def _compare_column(self, column: ColumnClauses, wanted: ColumnClauses) -> None:
+        self._compare_null(column, wanted)
         aspects = {
             "has another type than": (_affinity, "COLUMN"),
-            "has another collation than": (lambda each: words_of(each.collation or "binary"), "COLLATE"),
+            "has another collation than": (_collation, "COLLATE"),
             "differs in being generated from": (_is_generated, "GENERATED AS"),
         }
         if _default(wanted) not in {None, "null"}:  # a column may have kept the default with which it was added
@@ -215,7 +218,13 @@ class Comparison:
     # ---- indexes and constraints
 
     def _compare_rules(self, declared: Table, stored: Table) -> None:
-        meta, wanted, present = self._model._meta, [*rules_of(declared)], [*rules_of(stored)]
+        wanted = [*rules_of(declared)]
+        present = self._without_left_over([*rules_of(stored)], wanted, declared)
+        self._compare_wanted_rules(wanted, present)
+
+    def _without_left_over(self, present: list[Rule], wanted: list[Rule], declared: Table) -> list[Rule]:
+        """Record the ``present`` rules that are left over, and return those that stay."""
+        meta = self._model._meta
         known = {folded(each.name) for each in (*meta.indexes, *meta.constraints)} | {each.name for each in wanted}
         for rule in [*present]:
             is_known = (rule.name and rule.name in known) or any(each.does_the_work_of(rule) for each in wanted)
@@ -224,6 +233,10 @@ class Comparison:
                 if self._may_drop(what := f"The {rule} is left over{harm}.", rule):
                     self._differ(what, self._drop(rule))
                     present.remove(rule)
+        return present
+
+    def _compare_wanted_rules(self, wanted: list[Rule], present: list[Rule]) -> None:
+        """Record each rule of the model that is missing, or that is stored in another form."""
         by_name = {each.name: each for each in present if each.name}
         for rule in wanted:
             if old := by_name.get(rule.name):
@@ -320,6 +333,10 @@ def _affinity(column: ColumnClauses) -> object:
     kinds = {"numeric": "int", "text": "char clob text", "blob": "blob", "real": "real floa doub"}
     declared = column.type or "blob"
     return next((kind for kind, parts in kinds.items() if any(each in declared for each in parts.split())), "numeric")
+
+
+def _collation(column: ColumnClauses) -> object:
+    return words_of(column.collation or "binary")
 
 
 def _is_generated(column: ColumnClauses) -> object:

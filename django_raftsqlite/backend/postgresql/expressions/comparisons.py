@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 from typing import Any
 
 from django.db import models
@@ -41,43 +42,84 @@ def _constants_fit(node: Any, found: Type, field: Any) -> bool:
 
 @translates(*COMPARISONS)
 def converted_comparison(node: Any, compiler: Any) -> Sql | None:
-    direct, ordered = node.rhs_is_direct_value(), isinstance(node, INEQUALITIES)
+    direct = node.rhs_is_direct_value()
+    ordered = isinstance(node, INEQUALITIES)
     if direct and type(node.lhs) is Col and not ordered:
         return None  # by far the most frequent case
     if direct and isinstance(node, lookups.YearLookup) and type(node.lhs.lhs) is not Col:
-        # The declared type may be wrong, so the bounds are spelled to fit both dates and datetimes.
-        first, last = node.year_lookup_bounds(compiler.connection, node.rhs)
-        bounds = first.removesuffix(" 00:00:00"), last if " " in last else f"{last} 00:00:00"
-        return by_django(replaced(node, year_lookup_bounds=lambda *_: bounds), compiler)
+        return _with_year_bounds(node, compiler)
     if not isinstance(node.lhs, models.expressions.BaseExpression) or isinstance(node.lhs, ColPairs):
         return None
-    lhs, field = type_of(node.lhs), calls.djangos_field(node.lhs)
+    lhs = type_of(node.lhs)
+    field = calls.djangos_field(node.lhs)
     if lhs.kind in {"json", "other"} or node.bilateral_transforms:
         return None
-    if ordered and (lhs if direct or lhs != types.UNKNOWN else type_of(node.rhs)).kind == "inet":
-        return by_django(replaced(node, lhs=Rewritten(node.lhs, as_address)), compiler)
     if direct:
-        if (lhs.kind, types.type_of_field(field).kind) == ("float", "numeric"):
-            return _with_float_constants(node, compiler)
-        if _constants_fit(node.lhs, lhs, field):
-            return None
-        field = None if type(field) in {models.Field, models.DurationField} else field  # neither prepares them
-    copy, many = node.copy(), isinstance(node, lookups.In | lookups.Range)
-    if many and not direct and not isinstance(node.rhs, ExpressionList):
-        return _in_subquery(copy, compiler, lhs)
-    values = (node.rhs if direct else node.rhs.get_source_expressions()) if many else [node.rhs]
-    values = [each for each in values if each is not None or not isinstance(node, lookups.In)]
-    values = [each if hasattr(each, "as_sql") else models.Value(each, field) for each in values]
-    if not direct:
-        target = types.common_type([lhs, *map(type_of, values)])
-        if lhs == types.UNKNOWN or (lhs.kind == "numeric" and target.kind == "float" and type(node.lhs) is not Col):
-            copy.lhs, lhs = coerced(node.lhs, target), target
+        return _with_constants(node, compiler, lhs, field, ordered=ordered)
+    return _with_expressions(node, compiler, lhs, field, ordered=ordered)
+
+
+def _with_year_bounds(node: Any, compiler: Any) -> Sql:
+    """Spell the bounds of a year to fit both dates and datetimes, since the declared type may be wrong."""
+    first, last = node.year_lookup_bounds(compiler.connection, node.rhs)
+    bounds = first.removesuffix(" 00:00:00"), last if " " in last else f"{last} 00:00:00"
+    return by_django(replaced(node, year_lookup_bounds=lambda *_: bounds), compiler)
+
+
+def _with_constants(node: Any, compiler: Any, lhs: Type, field: Any, *, ordered: bool) -> Sql | None:
+    """Compare with constants, which take the type ``lhs`` unless Django's ``field`` prepares them in that form."""
+    if ordered and lhs.kind == "inet":
+        return _in_order_of_addresses(node, compiler)
+    if (lhs.kind, types.type_of_field(field).kind) == ("float", "numeric"):
+        return _with_float_constants(node, compiler)
+    if _constants_fit(node.lhs, lhs, field):
+        return None
+    if type(field) in {models.Field, models.DurationField}:
+        field = None  # neither prepares them
+    many = isinstance(node, lookups.In | lookups.Range)
+    values = _as_expressions(node, node.rhs if many else [node.rhs], field)
     changed = [_operand(each, lhs) for each in values]
-    is_prepared = not (direct and values and field is None)
-    if is_prepared and copy.lhs is node.lhs and all(old is new for old, new in zip(values, changed, strict=True)):
+    is_prepared = field is not None or not values
+    if is_prepared and _are_same(values, changed):
+        return None
+    return by_django(replaced(node, rhs=ExpressionList(*changed) if many else changed[0]), compiler)
+
+
+def _with_expressions(node: Any, compiler: Any, lhs: Type, field: Any, *, ordered: bool) -> Sql | None:
+    """Compare with expressions, after both sides have taken a common form. ``lhs`` and ``field`` are the left's."""
+    if ordered and (type_of(node.rhs) if lhs == types.UNKNOWN else lhs).kind == "inet":
+        return _in_order_of_addresses(node, compiler)
+    copy = node.copy()
+    many = isinstance(node, lookups.In | lookups.Range)
+    if many and not isinstance(node.rhs, ExpressionList):
+        return _in_subquery(copy, compiler, lhs)
+    values = _as_expressions(node, node.rhs.get_source_expressions() if many else [node.rhs], field)
+    target = types.common_type([lhs, *map(type_of, values)])
+    if lhs == types.UNKNOWN or (lhs.kind == "numeric" and target.kind == "float" and type(node.lhs) is not Col):
+        copy.lhs = coerced(node.lhs, target)
+        lhs = target
+    changed = [_operand(each, lhs) for each in values]
+    if copy.lhs is node.lhs and _are_same(values, changed):
         return None
     copy.rhs = ExpressionList(*changed) if many else changed[0]
     return by_django(copy, compiler)
+
+
+def _in_order_of_addresses(node: Any, compiler: Any) -> Sql:
+    return by_django(replaced(node, lhs=Rewritten(node.lhs, as_address)), compiler)
+
+
+def _as_expressions(node: Any, values: Any, field: Any) -> list[Any]:
+    """Return the values on a lookup's right side as expressions. As in Django, `in` ignores None."""
+    return [
+        each if hasattr(each, "as_sql") else models.Value(each, field)
+        for each in values
+        if each is not None or not isinstance(node, lookups.In)
+    ]
+
+
+def _are_same(values: list[Any], changed: list[Any]) -> bool:
+    return all(map(operator.is_, values, changed))
 
 
 def _with_float_constants(node: Any, compiler: Any) -> Sql | None:

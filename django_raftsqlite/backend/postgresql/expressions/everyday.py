@@ -77,8 +77,19 @@ def _arguments(name: str, nodes: list[Any], whole: Any, compiler: Any) -> list[S
 def _in_template(node: Any, compiler: Any) -> Sql | None:
     """Return a template's SQL only if an argument needs another form, since an index may have its text."""
     text = text_of(node) if isinstance(node, models.Func) else ""
-    changes: dict[tuple[int, int], Sql] = {}
     sources = {f"_{place}": each for place, each in enumerate(getattr(node, "source_expressions", ()))}
+    changes = _converted_arguments(text, sources, compiler)
+    if not changes:
+        return None
+    for found in re.finditer(r"\b_\d+\b", masked(text)):
+        if found[0] in sources and not any(start <= found.start() < stop for start, stop in changes):
+            changes[found.span()] = argument(sources[found[0]], compiler)
+    return _spliced(text, changes)
+
+
+def _converted_arguments(text: str, sources: dict[str, Any], compiler: Any) -> dict[tuple[int, int], Sql]:
+    """Return the SQL of each argument that needs another form, by its span in a template's text."""
+    changes: dict[tuple[int, int], Sql] = {}
     for name, _, places in calls.calls_in(text):
         if not name.startswith(("array_", "date_part")) or name not in SIGNATURES:
             continue
@@ -90,14 +101,18 @@ def _in_template(node: Any, compiler: Any) -> Sql | None:
         for place, each, sql in zip(places, nodes, _arguments(name, nodes, None, compiler), strict=False):
             if each is not _UNREAD and fill("{0}", sql) != fill("{0}", argument(each, compiler)):
                 changes[place.start, place.stop] = sql
-    if not changes:
-        return None
-    for found in re.finditer(r"\b_\d+\b", masked(text)):
-        if found[0] in sources and not any(start <= found.start() < stop for start, stop in changes):
-            changes[found.span()] = argument(sources[found[0]], compiler)
-    written, params, end = "", list[Any](), 0
-    for (start, stop), sql in sorted(changes.items()):
-        written, params, end = written + text[end:start].replace("%", "%%") + sql[0], [*params, *sql[1]], stop
+    return changes
+
+
+def _spliced(text: str, changes: dict[tuple[int, int], Sql]) -> Sql:
+    """Return a template's text as SQL, with each span of ``changes`` replaced."""
+    written = ""
+    params: list[Any] = []
+    end = 0
+    for (start, stop), (sql, its_params) in sorted(changes.items()):
+        written += text[end:start].replace("%", "%%") + sql
+        params += its_params
+        end = stop
     return written + text[end:].replace("%", "%%"), params
 
 

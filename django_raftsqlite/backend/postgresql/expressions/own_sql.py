@@ -31,9 +31,7 @@ def translation(node: Any, compiler: Any) -> Sql | None:
         if (formula := types.formula_of(node)) is not None:
             return ordinary(formula, compiler)
         text, operands = masked(formulas.template_of(node) or str(node.function) + "("), node.source_expressions
-        for place, symbol in re.findall(r"\b_(\d+)\s*(-(?!>)|\|\|(?=\s*_\d))", text):
-            if any(is_container(field_of(each)) for each in operands[int(place) :][:1]):
-                raise refusal(f"the operator {symbol} on JSON or arrays", "Give the expression a method as_sqlite().")
+        _refuse_operators_on_containers(text, operands)
     elif isinstance(node, RawSQL | models.Subquery):
         text, operands = masked(node.sql if isinstance(node, RawSQL) else node.template), []
     else:
@@ -66,30 +64,46 @@ def _may_be_number(node: Any) -> bool:
     return any(map(_may_be_number, types.passed_on(node)))
 
 
+def _texts_of_digits(node: Any) -> list[str]:
+    """Return a lookup's constants if all are texts of digits, and a range has both its ends. Else return none."""
+    many = isinstance(node, lookups.In | lookups.Range)
+    texts = [each for each in (node.rhs if many else [node.rhs]) if each is not None]
+    if isinstance(node, lookups.Range) and len(texts) < 2:
+        return []
+    are_digits = all(
+        isinstance(each, str) and re.fullmatch(r"-?(0|[1-9][0-9]{0,17})(\.[0-9]+)?", each) for each in texts
+    )
+    return texts if are_digits else []
+
+
 @translates(*COMPARISONS)
 def _comparison_with_digits(node: Any, compiler: Any) -> Sql | None:
     """Compare as numbers if SQL of an unknown type gives a number, and the constants are texts of digits."""
     if type(node.lhs) is Col or not (node.rhs_is_direct_value() and compiler.query.alias_cols):
         return None
-    many = isinstance(node, lookups.In | lookups.Range)
-    texts = [each for each in (node.rhs if many else [node.rhs]) if each is not None]
-    are_digits = all(
-        isinstance(each, str) and re.fullmatch(r"-?(0|[1-9][0-9]{0,17})(\.[0-9]+)?", each) for each in texts
-    )
-    if node.bilateral_transforms or (isinstance(node, lookups.Range) and len(texts) < 2):
+    texts = _texts_of_digits(node)
+    if node.bilateral_transforms or not texts:
         return None
     found = types.type_of(node.lhs)
     is_raw = found == types.OTHER and type(field_of(node.lhs)) is models.Field
-    if not (texts and are_digits and (is_raw or (found == types.TEXT and _may_be_number(node.lhs)))):
+    if not (is_raw or (found == types.TEXT and _may_be_number(node.lhs))):
         return None
     numbers = [models.Value(float(each) if "." in each else int(each)) for each in texts]
-    as_text, as_number = node.copy(), node.copy()
-    as_text.lhs, as_number.rhs = Rewritten(node.lhs, ordinary), ExpressionList(*numbers) if many else numbers[0]
+    as_text = node.copy()
+    as_text.lhs = Rewritten(node.lhs, ordinary)
+    as_number = node.copy()
+    as_number.rhs = ExpressionList(*numbers) if isinstance(node, lookups.In | lookups.Range) else numbers[0]
     template = "iif(typeof({0}) = 'text', {1}, {2})"
     if isinstance(node, lookups.Exact | lookups.In):
         template = "({1} OR {2} AND typeof({0}) <> 'text')"  # an index serves this
     of_texts = by_django(node, compiler) if is_raw else compiler.compile(as_text)  # raw SQL keeps SQLite's order
     return fill(template, ordinary(node.lhs, compiler), of_texts, by_django(as_number, compiler))
+
+
+def _refuse_operators_on_containers(text: str, operands: list[Any]) -> None:
+    for place, symbol in re.findall(r"\b_(\d+)\s*(-(?!>)|\|\|(?=\s*_\d))", text):
+        if any(is_container(field_of(each)) for each in operands[int(place) :][:1]):
+            raise refusal(f"the operator {symbol} on JSON or arrays", "Give the expression a method as_sqlite().")
 
 
 @lru_cache(maxsize=1024)

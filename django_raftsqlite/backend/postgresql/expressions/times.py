@@ -24,15 +24,22 @@ _CONVERT: Final = "Convert one operand, or compute the value in Python."
 
 @translates(CombinedExpression, DurationExpression, TemporalSubtraction)
 def time_arithmetic(node: Any, compiler: Any) -> Sql | None:
-    target, symbol, nodes = type_of(node), node.connector, [node.lhs, node.rhs]
+    target = type_of(node)
     if target.kind not in {"duration", "time", *MOMENTS}:
         return None
+    symbol = node.connector
+    nodes = [node.lhs, node.rhs]
     if symbol in {"+", "*"} and type_of(nodes[0]).kind != target.kind and type_of(nodes[0]).kind not in MOMENTS:
         nodes.reverse()
     if target.kind in MOMENTS and type_of(nodes[1]).kind == "time":
         nodes[1] = functions.Cast(nodes[1], models.DurationField())
     if quick := rewritten(node, compiler, lambda *_: quick_times.arithmetic(nodes, symbol, compiler)):
         return quick
+    return _plain_arithmetic(nodes, symbol, compiler)
+
+
+def _plain_arithmetic(nodes: list[Any], symbol: str, compiler: Any) -> Sql | None:
+    """Return the SQL that the kinds of the two operands ask for, or refuse a pair that PostgreSQL lacks."""
     left, right = (type_of(each).kind for each in nodes)
     first = ordinary(nodes[0], compiler)
     if left == "duration" and symbol in {"*", "/"} and right != "duration":
@@ -40,12 +47,13 @@ def time_arithmetic(node: Any, compiler: Any) -> Sql | None:
     second = ordinary(nodes[1], compiler)
     if symbol == "-" and left in MOMENTS and right in MOMENTS:
         return call("pg1_between", first, second)
-    if symbol in {"+", "-"} and (left, right) == ("date", "integer"):
-        return fill(f"substr(pg1_shift({{0}}, {symbol}{DAY} * {{1}}), 1, 10)", first, second)
-    if symbol in {"+", "-"} and right == "duration" and left in {"time", *MOMENTS}:
-        return _shifted(nodes, first, symbol, second)
-    if symbol in {"+", "-"} and left == right == "duration":
-        return fill(f"({{0}} {symbol} {{1}})", first, second)
+    if symbol in {"+", "-"}:
+        if (left, right) == ("date", "integer"):
+            return fill(f"substr(pg1_shift({{0}}, {symbol}{DAY} * {{1}}), 1, 10)", first, second)
+        if right == "duration" and left in {"time", *MOMENTS}:
+            return _shifted(nodes, first, symbol, second)
+        if left == right == "duration":
+            return fill(f"({{0}} {symbol} {{1}})", first, second)
     if left == right == "time" or not {left, right}.isdisjoint(("unknown", "other")):
         return None
     raise refusal(f"{left} {symbol} {right}", _CONVERT)
