@@ -39,7 +39,8 @@ class AdmissionControl:
         if not self._queue and self._has_room():
             self.enter(transaction)
             return
-        turn, deadline = Latch[bool](), monotonic() + timeout
+        turn = Latch[bool]()
+        deadline = monotonic() + timeout
         on_interruption(partial(self._dequeue, turn))
         try:
             self._queue.append(turn)

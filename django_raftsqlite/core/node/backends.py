@@ -227,7 +227,8 @@ class Backends:
         This process's read-only connections stay open, and attached processes reconnect.
         """
         with self._mutex:
-            host, server = self._backend, self._server
+            host = self._backend
+            server = self._server
             if not isinstance(host, HostedNode) or not host.reopens or server is None:
                 return
             self._backend = self._server = None
@@ -315,7 +316,8 @@ class Backends:
             readers = self._reader_pool()
             watch = SnapshotWatch(readers, self.config.name, self.config.wal_limit, also=self._periodically)
             watch.start()
-            self._readers, self._watch = readers, watch
+            self._readers = readers
+            self._watch = watch
 
     def _periodically(self) -> None:
         host = self._backend
@@ -330,7 +332,8 @@ class Backends:
             generation = mark.permit()
             deadline = monotonic() + self.config.timeout
             self.call_idempotent(lambda backend, left: backend.permit_reads(timeout=left), deadline)
-            pool.permit, self.may_read = mark.permit, True
+            pool.permit = mark.permit
+            self.may_read = True
             return generation
 
         pool = ReaderPool(self.config.name, self.config.registrars, permit=permit_first)
@@ -365,7 +368,8 @@ class Backends:
             if (marker := SuspectMarker(self.config.folder)).removed:
                 return f"no process hosts the node of {self.config.name}, which has left its cluster: {marker.reason}"
         holder = FolderLock(self.config.folder, 0).holder
-        library, suspended = who_replaced_threads(), is_suspended(holder)
+        library = who_replaced_threads()
+        suspended = is_suspended(holder)
         if library is not None and not suspended:
             return (
                 f"no process hosts the node of {self.config.name} ({problem}), and this one cannot: {library} has "
@@ -382,7 +386,8 @@ class Backends:
 
     def _prepare(self) -> FolderLock:
         """Create the node's folder if necessary, and return the folder's lock, not yet acquired."""
-        folder, mode = self.config.folder, self.config.mode
+        folder = self.config.folder
+        mode = self.config.mode
         if files.is_mount_point(self.config.name) and not (files.is_mount_point(folder) or folder.is_symlink()):
             raise OperationalError(
                 f"{self.config.name} is a mount point, so its log and -wal would be lost with the container. "

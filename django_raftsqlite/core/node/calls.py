@@ -147,14 +147,17 @@ class Calls:
         return outcome
 
     def renew_row_locks(self, owners: Sequence[Owner], term: int, *, timeout: float) -> Renewed:
-        client, poll, decoded = self._leader_client.row_locks, Latch[bool](), [*map(Owner.decode, owners)]
+        client = self._leader_client.row_locks
+        poll = Latch[bool]()
+        decoded = [*map(Owner.decode, owners)]
         self._driver.call(client.renew, decoded, term, poll)
         poll.wait(timeout)
         return client.term, [(owner.name, lost) for owner in decoded if (lost := client.lost(owner.name))]
 
     def lock_rows(self, call: LockCall, patience: float, *, timeout: float) -> LockAnswer:
         pending = PendingCall(LockCall.decode(call))
-        left, ends = self._serving.countdown(timeout), monotonic() + patience
+        left = self._serving.countdown(timeout)
+        ends = monotonic() + patience
         on_interruption(pending.give_up)
         if not self._driver.call(self._leader_client.lock_rows, pending):
             raise HostLost(f"process {os.getpid()} no longer hosts this node")
@@ -225,7 +228,8 @@ class Calls:
 
     def _send_and_wait(self, attempt: PendingRequest, timeout: float, send: Callable[[], object]) -> Outcome:
         """Send the request and wait for its outcome."""
-        request, unsent = attempt.request, self._serving.countdown(timeout, grace=ANSWER_GRACE_SECONDS)
+        request = attempt.request
+        unsent = self._serving.countdown(timeout, grace=ANSWER_GRACE_SECONDS)
         # A renewal's deadline is not extended for a long statement: the lock would expire before the next renewal.
         latest = monotonic() + self._left_for(attempt) if is_renewal(request.kind, request.payload) else inf
 
@@ -346,7 +350,8 @@ class Calls:
     def end_write_locks(self) -> None:
         """Let attached processes' transactions finish or yield, because this process is about to exit."""
         self._lease_queue.close_after(LAST_WRITE_LOCK_SECONDS)
-        holder, began = self._lease_queue.holder, monotonic()
+        holder = self._lease_queue.holder
+        began = monotonic()
         for write_lock in self._transactions.open_write_locks():
             if (
                 (write_lock is holder or write_lock.committing)
@@ -383,7 +388,9 @@ class Calls:
         self._pass_barrier(self._leader_client.barrier, self._applied.wait, timeout)
 
     def leasing_barrier(self, *, timeout: float) -> tuple[int, float]:
-        began, client, page = boottime(), self._leader_client, self._lease_page
+        began = boottime()
+        client = self._leader_client
+        page = self._lease_page
         barrier = client.leasing_barrier if page.open() else client.barrier
         if page.alone and self._file_health.suspect is None:
             return page.key, began

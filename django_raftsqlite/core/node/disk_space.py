@@ -130,7 +130,8 @@ class DiskSpace(NodePart):
         self._member_reports = member_reports
         self._applier = applier
         self._maintenance = maintenance
-        self._entry, self._total = applier.applied.index, 0
+        self._entry = applier.applied.index
+        self._total = 0
         self._samples = deque([_Sample(monotonic(), self._entry, 0)], MAX_SAMPLES)
         self._budgets: dict[str, Budget] = {}
         self._budgeted_total = 0
@@ -156,7 +157,8 @@ class DiskSpace(NodePart):
         self._budgets = {address: budget for address, budget in budgets.items() if budget is not None}
         self._budgeted_total = self._total
         self._ample = all(budget.margin >= AMPLE_BYTES for budget in self._budgets.values())
-        own, report = self._budgets.get(self._address), reports[self._address]
+        own = self._budgets.get(self._address)
+        report = reports[self._address]
         if own is not None:
             self._maintenance.compaction.disk_limit = self._log_limit
             if report is not self._announced and self._pending(self._announced) > max(own.margin // 32, 0):
@@ -164,7 +166,8 @@ class DiskSpace(NodePart):
                 self._member_reports.report_soon()
         active = own is not None and own.margin < AMPLE_BYTES and report["index"] < self._entry
         if not self._measuring and now - self._measured >= (MEASURE_TIGHT_SECONDS if active else MEASURE_SECONDS):
-            self._measuring, self._measured = True, now
+            self._measuring = True
+            self._measured = now
             log_bytes = self._driver.log_bytes
             self._applier.call(lambda: self._measure(log_bytes))
 
@@ -256,7 +259,8 @@ class DiskSpace(NodePart):
         if not space.keys() >= _NEEDED:
             return None
         # Pages in the WAL have yet to enter the file, and a short statement may have added many since the report.
-        pages, own = space["pages"], self.report
+        pages = space["pages"]
+        own = self.report
         if own.get("index", 0) > space["index"]:
             pages = max(pages, own["pages"])
         pending = self._pending(space)
@@ -273,7 +277,8 @@ class DiskSpace(NodePart):
         with suppress(OSError, apsw.Error):
             size, free = free_space.disk_space(self._file.path.parent)
             pages, reusable = self._file.page_bytes()
-            database, wal = self._file.path.stat().st_size, self._file.wal.size
+            database = self._file.path.stat().st_size
+            wal = self._file.wal.size
             # The floor follows the space that the node could use, so a small site on a crowded disk needs little.
             floor = min(max((free + database + wal + log_bytes) // SHARE, MIN_FLOOR_BYTES), MAX_FLOOR_BYTES)
             budget = Budget(free + wal - max(pages - database, 0) - floor, reusable, floor)
@@ -289,7 +294,8 @@ class DiskSpace(NodePart):
                 "reusable": reusable,
                 "wal": wal,
             }
-        self.report, self._measuring = report, False
+        self.report = report
+        self._measuring = False
 
 
 def _cost(item: Item, parts_left: int) -> tuple[int, int]:

@@ -87,7 +87,8 @@ class Origin:
         with self._mutex:
             if self._open or monotonic() - self._used <= IDLE_SECONDS:
                 return None
-            old, opened = self.id, self.opened
+            old = self.id
+            opened = self.opened
             self._begin()
             return old if opened else None
 
@@ -235,7 +236,8 @@ class RequestSender:
                     if monotonic() >= deadline:
                         deadline = monotonic() + timeout
                 request = self.origin.create(encode, solo=solo, lease=lease if session is None else session.claim)
-                self.latest.request, request.access = request.id.to_bytes(), access
+                self.latest.request = request.id.to_bytes()
+                request.access = access
                 try:
                     if session is not None and (fenced or request.pieces) and not self._seal(session):
                         session = None

@@ -153,7 +153,8 @@ class HostedNode(Calls):
         ``backends`` owns this process's read-only connections, and reopens the node if its log fails on a full disk.
         """
         super().__init__(config)
-        self._lock, self._backends = lock, backends
+        self._lock = lock
+        self._backends = backends
         self.failed: str | None = None
         self.reopens = False
         self._closing = self._closed = self._lingers = self._idle = False
@@ -163,14 +164,16 @@ class HostedNode(Calls):
         self._expired = self._placed = monotonic()
         self._swept = -1  # the database's version when origins were last expired
         self._timer: asyncio.TimerHandle | None = None
-        address, name = config.address, config.name.name
+        address = config.address
+        name = config.name.name
         self._events = Events(config.observers, name=name)
         self._file_health = FileHealth(config, self, self._events)
         self._note = FileNote(config)
         machine, suspect = open_machine(config, self._note, self._file_health.mark.suspect)
         build = sqlite_build(config.registrars)
         rebuild_if_needed(config, machine, build, alone=is_alone(config), suspect=suspect is not None)
-        self._measures, self._catching_up = Measures(config, self._events), CatchingUp()
+        self._measures = Measures(config, self._events)
+        self._catching_up = CatchingUp()
         self._lease_queue = LeaseQueue(self, self._measures.metrics.lease_held.observe, config.lease_timeout)
         self._arbiter = WriterArbiter(SpeculativeConnection(config.name, config.registrars, durable=config.durable))
         self._attempts = Attempts(config.folder, machine.applied_index)
@@ -579,13 +582,15 @@ class HostedNode(Calls):
 
     def _tick_expiry(self, tick: Tick) -> None:
         """On the leader, propose entries that remove expired locks, idle origins, and parts of abandoned writes."""
-        now, (view, reports) = monotonic(), tick
+        now = monotonic()
+        view, reports = tick
         applying = self._busy.here() is not None or any(report.get("applying") for report in reports.values())
         behind = self._applied.index < view.last_index
         if self._overdue_locks.tick_is_due(now, counting=view.role == "leader" and not applying, behind=behind):
             self._leader.tick_locks()
         if now - self._expired > EXPIRE_INTERVAL_SECONDS:
-            self._expired, state = now, self._applier.state
+            self._expired = now
+            state = self._applier.state
             # Origins expire by commits, so an idle cluster would propose this for ever.
             if state.counts["origins"] > ORIGINS_KEPT and state.base.version != self._swept:
                 self._swept = state.base.version
@@ -724,7 +729,8 @@ class HostedNode(Calls):
 
     def fail(self, reason: str, *, log_full: bool = False, reopens: bool = False) -> None:
         if self.failed is None:
-            self.failed, self.reopens = reason, reopens or log_full
+            self.failed = reason
+            self.reopens = reopens or log_full
             self.view = replace(self.view, role="failed", reason=reason, log_full=log_full)
             logger.error(
                 "node %s stopped itself: %s",

@@ -93,9 +93,11 @@ class Serving(NodePart):
         """
         self.start_gate.on_view(view)
         if view.role == "leader" or view.leader in view.connected:
-            self._outage, self._had_leader = None, True
+            self._outage = None
+            self._had_leader = True
             return
-        quorum, before = self._reaches_quorum(view), self._outage
+        quorum = self._reaches_quorum(view)
+        before = self._outage
         since = self.clock.now() if before is None or (quorum and not before.quorum) else before.since
         self._outage = Outage(since, election_seconds(view) if quorum or not self._had_leader else 0.0, quorum)
 
@@ -189,7 +191,8 @@ class Serving(NodePart):
             raise self.unavailable(NEW)
 
     def _await_complete_file(self, left: Callable[[], float]) -> None:
-        gate, note = self._read_gate, self.note
+        gate = self._read_gate
+        note = self.note
 
         def stands_still() -> bool:
             return self._cannot_apply() or bool(note.complete and self.applier.applying())

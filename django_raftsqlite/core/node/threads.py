@@ -36,7 +36,8 @@ class Latch(Generic[T]):
         with self._mutex:
             if self._decided:
                 return False
-            self._decided, self._value = True, value
+            self._decided = True
+            self._value = value
             self._wake.release()
         return True
 

@@ -63,7 +63,8 @@ class WriteLockWatcher:
     def close(self) -> None:
         """End the thread."""
         with self._mutex:
-            self._closed, thread = True, self._thread
+            self._closed = True
+            thread = self._thread
             self._mutex.notify()
         if thread is not None:
             thread.join(2 * POLL_SECONDS)

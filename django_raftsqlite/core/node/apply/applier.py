@@ -298,7 +298,9 @@ class Applier:
         entry: the thread rereads ``verdicts`` before each entry, and so will see the proposal in time. Call on the
         loop thread, after :meth:`follow`.
         """
-        verdict, present, stuck = self.verdicts.get(index), self._present, self.stuck
+        verdict = self.verdicts.get(index)
+        present = self._present
+        stuck = self.stuck
         at = present[0] if present is not None else stuck.index if stuck is not None else index
         return verdict.proposal if verdict is not None and max(at, self._machine.applied_index) < index else 0
 
@@ -313,7 +315,8 @@ class Applier:
 
     def working(self) -> tuple[int, Work] | None:
         """Return the index of the entry that is being applied and the request that is being executed, or None."""
-        present, work = self._present, self._machine.work
+        present = self._present
+        work = self._machine.work
         return None if present is None or work is None or present is not self._present else (present[0], work)
 
     @property
@@ -450,7 +453,8 @@ class Applier:
 
     def _catch_up(self) -> None:
         """Apply as many of the waiting entries as can be applied now."""
-        entries, self._unconfirmed = self._put_off, False
+        entries = self._put_off
+        self._unconfirmed = False
         while entries and not self._unconfirmed and (self.guard.halted or not self._backoff.left()):
             verdicts = self.verdicts
             self._check_aborts(verdicts)
@@ -471,7 +475,8 @@ class Applier:
 
         That can happen when an operator forces an abort without this member's consent.
         """
-        applied, known = self._machine.applied_index, self._machine.last_abort
+        applied = self._machine.applied_index
+        known = self._machine.last_abort
         for index, verdict in verdicts.items():
             if not self.guard.halted and any(index <= applied < each.index > known for each in verdict.carried):
                 self.guard.distrust(Distrust(f"it has applied a request of log entry {index} that was aborted"))
@@ -482,7 +487,9 @@ class Applier:
         Return False if the next entry must be applied alone. ``brief`` is true on the loop thread, which may only do
         quick work.
         """
-        machine, first, index = self._machine, monotonic(), 0
+        machine = self._machine
+        first = monotonic()
+        index = 0
         outcomes: Outcomes = []
         steps: list[tuple[int, bytes, float, int, int]] = []
         try:
@@ -532,9 +539,7 @@ class Applier:
         verdict = verdicts.get(index) if index > self._machine.applied_index else None
         self._paused_under = verdict
         if verdict is not None and verdict.held:
-            self.promised = verdict.proposal
-            self._backoff.failed(0.0)
-            self._get_stuck(index, HeldBack(), began, statement=self.stuck.statement if self.stuck else "")
+            self._hold_back(index, verdict, began)
             return False
         self.promised = 0
         self._verdict = verdict
@@ -546,9 +551,7 @@ class Applier:
                 self._wait_after_crashes(index, payload, pause)
                 return False
             if index > self._machine.applied_index and self.confirmation.must_wait(index, payload):
-                self._unconfirmed = True
-                if self.stuck is not None and self.stuck.held:
-                    self._clear_stuck()
+                self._wait_for_confirmation()
                 return False
             if verdict is None and self.stuck is not None:
                 self._reserve.make()  # otherwise this attempt would fill the disk space released for an abort
@@ -557,20 +560,36 @@ class Applier:
             self.guard.distrust(error)
             return False
         except Exception as error:  # any other failure leads to a retry
-            if isinstance(error, RequestFault):  # finding the cause may have overwritten the record of the request
-                self._attempts.begin(index, error.work.position)
-            self._attempts.failed()
-            if isinstance(error, RequestFault) and error.cause is Cause.NO_ROOM:
-                self._checkpoints.give_back()
+            self._note_failure(index, error)
             if self.closing or self.verdicts.get(index) == verdicts.get(index):
-                self._backoff.failed(monotonic() - began)
-                if not self.closing:
-                    statement = statements_in(payload) if isinstance(error, Unconfirmed) else None
-                    self._get_stuck(index, error, began, statement)
+                self._wait_after_failure(index, payload, error, began)
             return False
         finally:
             self._verdict = None
         return True
+
+    def _hold_back(self, index: int, verdict: Verdict, began: float) -> None:
+        self.promised = verdict.proposal
+        self._backoff.failed(0.0)
+        self._get_stuck(index, HeldBack(), began, statement=self.stuck.statement if self.stuck else "")
+
+    def _wait_for_confirmation(self) -> None:
+        self._unconfirmed = True
+        if self.stuck is not None and self.stuck.held:
+            self._clear_stuck()
+
+    def _note_failure(self, index: int, error: Exception) -> None:
+        if isinstance(error, RequestFault):  # finding the cause may have overwritten the record of the request
+            self._attempts.begin(index, error.work.position)
+        self._attempts.failed()
+        if isinstance(error, RequestFault) and error.cause is Cause.NO_ROOM:
+            self._checkpoints.give_back()
+
+    def _wait_after_failure(self, index: int, payload: bytes, error: Exception, began: float) -> None:
+        self._backoff.failed(monotonic() - began)
+        if not self.closing:
+            statement = statements_in(payload) if isinstance(error, Unconfirmed) else None
+            self._get_stuck(index, error, began, statement)
 
     def _wait_after_crashes(self, index: int, payload: bytes, pause: float) -> None:
         position = self._attempts.position
@@ -604,7 +623,8 @@ class Applier:
         """
         if self.stuck is not None:
             self._host.on_stuck_changed(None)
-            self.stuck, self.promised = None, 0
+            self.stuck = None
+            self.promised = 0
             self._maintaining = True
             self._backoff.reset()
 
@@ -720,9 +740,12 @@ class Applier:
 
     def _publish(self, index: int, outcomes: Outcomes) -> None:
         """Update ``state`` after applying the entries up to ``index``, and pass their outcomes to the host."""
-        machine, counts = self._machine, self.state.counts
+        machine = self._machine
+        counts = self.state.counts
         if monotonic() - self._counted > COUNT_INTERVAL_SECONDS:
-            self._counted, counts = monotonic(), machine.counts()
+            now = monotonic()
+            counts = machine.counts()
+            self._counted = now
         elif counts["parted"] != machine.parted:
             counts = {**counts, "parted": machine.parted}
         if machine.protocol != self.state.protocol:
@@ -787,7 +810,9 @@ class Installer:
         self.applier.call(lambda: self._install(copy, index, done, resync=resync))
 
     def _install(self, copy: Path, index: int, done: Done, *, resync: bool) -> None:
-        machine, guard, problem = self.machine, self.guard, None
+        machine = self.machine
+        guard = self.guard
+        problem = None
         if guard.halted != resync or (not resync and index <= machine.applied_index):
             done(Stopped())
             return

@@ -26,7 +26,8 @@ NO_POSITION = 2**32 - 1
 _PRESENT = struct.Struct("<BQI")
 _BEFORE = struct.Struct("<QI36s")
 _BEFORE_AT = 16
-_IDLE, _APPLYING = 0, 1
+_IDLE = 0
+_APPLYING = 1
 
 
 class ApplyAttempt(NamedTuple):
@@ -62,9 +63,11 @@ class Attempts:
         at, deaths, boot = self._read(_BEFORE, _BEFORE_AT)
         present = note.boot().encode()
         if state == _APPLYING and index > applied and boot.rstrip(b"\0") == present:
-            self.index, self.deaths = index, deaths + 1 if at == index else 1
+            self.index = index
+            self.deaths = deaths + 1 if at == index else 1
         elif at > applied:
-            self.index, self.deaths = at, deaths
+            self.index = at
+            self.deaths = deaths
         self._write(_BEFORE.pack(self.index, self.deaths, present), _BEFORE_AT)
         self.failed()
 

@@ -71,7 +71,8 @@ class Checkpoints:
         self._since: float | None = None
         self._interrupted: WriteLockRequest | None = None
         self._shrinks = False
-        self._frames, self._quiet_since = 0, 0.0
+        self._frames = 0
+        self._quiet_since = 0.0
         self._forget()
 
     def _forget(self) -> None:
@@ -104,7 +105,8 @@ class Checkpoints:
         frames, written = self._file.wal.frames()
         now = monotonic()
         if frames != self._frames:
-            self._frames, self._quiet_since = frames, now
+            self._frames = frames
+            self._quiet_since = now
         elif written < frames and now - self._quiet_since >= QUIET_SECONDS and self._write_back_fits():
             with suppress(apsw.Error, LostWrite):  # the next entry will meet a lasting error
                 self._file.wal.write_back()
@@ -119,7 +121,8 @@ class Checkpoints:
 
         Do nothing during the delay that follows a failed attempt. Disk errors are never raised.
         """
-        size, now = self._file.wal_seen, monotonic()
+        size = self._file.wal_seen
+        now = monotonic()
         if size <= self._limit and not self._shrinks:
             if self._since is not None:
                 self._below(size)

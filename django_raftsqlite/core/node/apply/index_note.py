@@ -31,7 +31,8 @@ def rebuild_if_needed(config: NodeConfig, machine: StateMachine, build: str, *, 
     ``alone`` means that the cluster has no other member. A ``suspect`` file stays as it is, since a copy will replace
     it. Closes the machine if it raises OperationalError.
     """
-    noted, wanted = _read(config), f"{build} {mathematics()}"
+    noted = _read(config)
+    wanted = f"{build} {mathematics()}"
     if noted == wanted and machine.applied_index > 0:
         return
     # Without a note, the file comes from a release before 0.11.0. Its cluster rebuilds when it moves to protocol 11.

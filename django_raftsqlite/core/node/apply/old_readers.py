@@ -81,12 +81,15 @@ class SnapshotWatch:
 
     def check(self) -> None:
         """Free or log the snapshots of long-running reads if the WAL exceeds the limit."""
-        size, now = self._wal_bytes(), monotonic()
+        size = self._wal_bytes()
+        now = monotonic()
         if size <= self._limit:
             return
-        drain_before, end_before = now - self._old, -inf
+        drain_before = now - self._old
+        end_before = -inf
         if size > FAR_ABOVE * self._limit:
-            drain_before, end_before = now - min(self._old, self._every), now - 2 * self._old
+            drain_before = now - min(self._old, self._every)
+            end_before = now - 2 * self._old
         for ended in self._pool.free_snapshots(
             drain_before=drain_before, end_before=end_before, stop=self._stop.is_set
         ):

@@ -46,7 +46,8 @@ class Reserve:
             self.release()
             self.lacking = error.errno in {errno.ENOSPC, errno.EDQUOT}
         else:
-            self._made, self.lacking = True, False
+            self._made = True
+            self.lacking = False
 
     def _write(self) -> None:
         self.path.unlink(missing_ok=True)

@@ -163,7 +163,8 @@ class WriterArbiter:
         the interrupt, as happens inside a SQL function. The speculative connection is then unusable, and the result
         says why the statement was interrupted.
         """
-        running, write_lock = self._running, self._write_lock
+        running = self._running
+        write_lock = self._write_lock
         if running is not None and write_lock is not None:
             if write_lock.ended is not None:
                 self._speculative.interrupt()  # again: the statement may have begun just after the first interrupt
@@ -357,7 +358,8 @@ class WriterArbiter:
         The COMMITs are run again if the speculative connection was rolled back. Return None if the transaction must
         wait until some of the COMMITs are applied.
         """
-        speculative, below = self._speculative, self._committing
+        speculative = self._speculative
+        below = self._committing
         if len(below) >= MAX_PENDING_COMMITS or any(
             committing.alone or write_lock.needs_committed for committing in below
         ):

@@ -29,6 +29,14 @@ DECIDE_AFTER_SECONDS = 2.0
 BACKUP_RETRY_SECONDS = 60.0  # the first pause before the backup after a switch is tried again; it doubles
 
 
+def _reports_of_sound_voters(view: RaftView, reports: Mapping[str, MemberReport]) -> list[MemberReport]:
+    return [
+        report
+        for member, report in reports.items()
+        if member in view.members.voters and not (report.get("failed") or report.get("suspect"))
+    ]
+
+
 class SqliteMove(NodePart):
     """The exchange of the digests that :class:`~.confirmation.Confirmation` needs, and the leader's decisions.
 
@@ -42,14 +50,22 @@ class SqliteMove(NodePart):
     def __init__(
         self, config: NodeConfig, raft: RaftDriver, reports: MemberReports, applier: Applier, leader: Leader
     ) -> None:
-        self._address, self._folder, self._raft, self._reports = config.address, config.folder, raft, reports
-        self._applier, self._confirmation, self._leader = applier, applier.confirmation, leader
+        self._address = config.address
+        self._folder = config.folder
+        self._raft = raft
+        self._reports = reports
+        self._applier = applier
+        self._confirmation = applier.confirmation
+        self._leader = leader
         back_up = None if config.archive is None or config.reluctant else config.archive.back_up
         self.backups = Events([partial(back_up, config)] if back_up else [], name=config.name.name)
-        self._backup_due, self._backup_pause = -inf, BACKUP_RETRY_SECONDS
+        self._backup_due = -inf
+        self._backup_pause = BACKUP_RETRY_SECONDS
         self._followed: tuple[int, Reference] | None = None
         self._proposed: object = None
-        self._next, self._ask_due, self._unaided_since = 0, -inf, inf
+        self._next = 0
+        self._ask_due = -inf
+        self._unaided_since = inf
         self.asked: dict[str, int] = {}
         applier.on_publish = self._on_publish
 
@@ -63,12 +79,16 @@ class SqliteMove(NodePart):
             self._raft.call(self._answer)
 
     def _on_reference(self) -> None:
-        self._ask_due, self._backup_due, self._backup_pause = -inf, -inf, BACKUP_RETRY_SECONDS
+        self._ask_due = -inf
+        self._backup_due = -inf
+        self._backup_pause = BACKUP_RETRY_SECONDS
         self.tick(Tick(self._raft.view, self._reports.recent()))
 
     def tick(self, tick: Tick) -> None:
         """Ask for digests if this node needs them. On the leader, choose the reference, and have backups taken."""
-        (view, reports), confirmation, state = tick, self._confirmation, self._applier.committed_state
+        view, reports = tick
+        confirmation = self._confirmation
+        state = self._applier.committed_state
         leads = view.role == "leader" and view.established
         if leads and state.protocol >= REFERENCE_SINCE:
             self._choose(view, reports, state.reference)
@@ -81,11 +101,13 @@ class SqliteMove(NodePart):
         if confirmation.needed:
             self._watch(view, reports, confirmation.reference, leads=leads)
         else:
-            confirmation.decides, self._unaided_since = False, inf
+            confirmation.decides = False
+            self._unaided_since = inf
 
     def _choose(self, view: RaftView, reports: Mapping[str, MemberReport], reference: Reference) -> None:
         """Propose the SQLite that a majority has as the reference, and whether any member has another."""
-        builds, build = self._builds(view, reports), reference.build or self._confirmation.build
+        builds = self._builds(view, reports)
+        build = reference.build or self._confirmation.build
         build = self._confirmation.build if self._confirmation.decides else build
         for each in {*builds.values()}:
             build = each if view.members.quorum({member for member in builds if builds[member] == each}) else build
@@ -102,7 +124,8 @@ class SqliteMove(NodePart):
 
     def _back_up(self, switched: int) -> None:
         if switched and monotonic() >= self._backup_due:
-            self._backup_due, self._backup_pause = monotonic() + self._backup_pause, 2 * self._backup_pause
+            self._backup_due = monotonic() + self._backup_pause
+            self._backup_pause *= 2
             others = (report.get("backup") for report in self._reports.latest.values())
             last = newest([read_last_backup(self._folder), *others])
             if last is not None and last["index"] < switched:
@@ -110,30 +133,50 @@ class SqliteMove(NodePart):
 
     def _watch(self, view: RaftView, reports: Mapping[str, MemberReport], reference: str, *, leads: bool) -> None:
         """Tell the confirmation whether a digest is to be expected, or whether this node must do without."""
-        confirmation, applied, now = self._confirmation, self._applier.applied.index, monotonic()
-        voters = view.members.voters
-        sound = [r for each, r in reports.items() if each in voters and not (r.get("failed") or r.get("suspect"))]
+        confirmation = self._confirmation
+        applied = self._applier.applied.index
+        now = monotonic()
+        sound = _reports_of_sound_voters(view, reports)
         able = [each for each in sound if each.get("abort") is None]
         witnesses = [each for each in able if each.get("build") == reference]
         if any(each["applied"] <= applied for each in witnesses) or any(each.get("applying") for each in able):
             confirmation.expected = now
-        builds = self._builds(view, reports)
-        others = {each for each, build in builds.items() if build != reference}
-        alike = all(builds.get(each) == confirmation.build for each in voters)  # any of them has the leader's result
-        unaided = (leads or alike) and not witnesses and view.members.quorum(others)
-        self._unaided_since = min(self._unaided_since, now) if unaided else inf
-        waited = unaided and (others >= voters or now - self._unaided_since > DECIDE_AFTER_SECONDS)
+        waited = self._has_waited_for_help(view, reports, reference, now, leads=leads, has_witness=bool(witnesses))
         decided = confirmation.decides
         confirmation.decides = waited and all(each["applied"] <= applied for each in sound)
         if confirmation.decides and not decided and self._applier.busy:
             self._try_again()
+        self._ask_voters(view, applied + 1, now)
+
+    def _has_waited_for_help(
+        self,
+        view: RaftView,
+        reports: Mapping[str, MemberReport],
+        reference: str,
+        now: float,
+        *,
+        leads: bool,
+        has_witness: bool,
+    ) -> bool:
+        """Track since when this node is without a reference member, and return whether that is long enough."""
+        voters = view.members.voters
+        builds = self._builds(view, reports)
+        others = {each for each, build in builds.items() if build != reference}
+        # Among voters that are alike, any has the leader's result.
+        alike = all(builds.get(each) == self._confirmation.build for each in voters)
+        unaided = (leads or alike) and not has_witness and view.members.quorum(others)
+        self._unaided_since = min(self._unaided_since, now) if unaided else inf
+        return unaided and (others >= voters or now - self._unaided_since > DECIDE_AFTER_SECONDS)
+
+    def _ask_voters(self, view: RaftView, index: int, now: float) -> None:
         if now >= self._ask_due:
             self._ask_due = now + ASK_INTERVAL_SECONDS
-            for peer in sorted(view.connected & voters):
-                self._raft.send(peer, DigestExchange(type="node.digests_wanted", index=applied + 1))
+            for peer in sorted(view.connected & view.members.voters):
+                self._raft.send(peer, DigestExchange(type="node.digests_wanted", index=index))
 
     def on_message(self, peer: str, message: DigestExchange) -> None:
-        applier, known = self._applier, self._confirmation.known
+        applier = self._applier
+        known = self._confirmation.known
         if message["type"] == "node.digests_wanted":
             self.asked[peer] = int(message["index"])
             applier.wake()
@@ -172,7 +215,8 @@ class SqliteMove(NodePart):
 
     def status(self, view: RaftView) -> SqliteMoveStatus:
         """Return the move's section of the node's status."""
-        confirmation, reports = self._confirmation, {**self._reports.latest, self._address: self.progress()}
+        confirmation = self._confirmation
+        reports = {**self._reports.latest, self._address: self.progress()}
         return {
             "reference": self._applier.committed_state.reference.build or None,
             "builds": self._builds(view, reports),

@@ -56,10 +56,13 @@ class PageWriter:
 
     def __init__(self, folder: Path, mode: int, applied: Applied) -> None:
         """End the lease of the previous host. That must happen before this host acknowledges anything."""
-        self._folder, self._mode, self._applied = folder, mode, applied
+        self._folder = folder
+        self._mode = mode
+        self._applied = applied
         self._mutex = threading.Lock()
         self._page: mmap.mmap | None = None
-        self._until, self._needed = -inf, 0
+        self._until = -inf
+        self._needed = 0
         self.alone = self._closed = self._warned = False
         self.key = 0
         self._end_earlier_lease()
@@ -83,7 +86,9 @@ class PageWriter:
                     (self._folder / NAME).unlink(missing_ok=True)
                     with os.fdopen(files.create(self._folder / NAME, self._mode), "wb") as file:
                         file.write(bytes(_SIZE))  # A hole in the file would raise SIGBUS on a full disk.
-                    self._page, self.key = _map(self._folder), int.from_bytes(secrets.token_bytes(7))
+                    key = int.from_bytes(secrets.token_bytes(7))
+                    self._page = _map(self._folder)
+                    self.key = key
                     self._write()
                 except OSError as error:
                     raise_if_interruption(error)
@@ -95,7 +100,8 @@ class PageWriter:
     def publish(self, until: float, needed: int) -> None:
         """Show the end of the lease and the index that a read needs. Minus infinity ends the lease."""
         with self._mutex:
-            self._until, self._needed = until, needed
+            self._until = until
+            self._needed = needed
             self.key += until == -inf and not self.alone
             self._write()
 
@@ -144,7 +150,8 @@ class PageWriter:
         self.show_alone(False)
         self.publish(-inf, 0)
         with self._mutex:
-            page, self._page, self._closed = self._page, None, True
+            page, self._page = self._page, None
+            self._closed = True
         if page is not None:
             page.close()
             with suppress(OSError):

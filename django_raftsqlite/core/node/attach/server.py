@@ -156,7 +156,7 @@ class _Connection:
             "run": (self._run, None),
             "seal": (self._seal, None),
             "resume": (self._resume, None),
-            "allow": (lambda timeouts: self._need_session().allow(LockTimeouts(*timeouts)), None),
+            "allow": (self._allow, None),
             "step_aside": (lambda: self._need_session().yield_lock(), None),
             "next_to_step_aside": (host.next_to_yield, _LAST),
             "commit": (self._commit, _LAST),
@@ -272,6 +272,9 @@ class _Connection:
         session = self._need_session()
         session.resume()
         return tuple(session.base)
+
+    def _allow(self, timeouts: Sequence[Any]) -> None:
+        self._need_session().allow(LockTimeouts(*timeouts))
 
     def _seal(self) -> Any:
         """End the transaction's statements and free SQLite's writer, but keep the write lease for the commit.

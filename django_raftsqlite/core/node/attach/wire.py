@@ -197,7 +197,8 @@ def send(sock: socket.socket, message: Any, timeout: float = SEND_TIMEOUT_SECOND
             sock.sendall(data)
             return
         _set_timeout(sock, 0)
-        unsent, deadline = memoryview(data), monotonic() + timeout
+        unsent = memoryview(data)
+        deadline = monotonic() + timeout
         while unsent:
             _wait(sock, deadline, writing=True)
             with suppress(BlockingIOError):
@@ -293,7 +294,8 @@ def _set_timeout(sock: socket.socket, seconds: float | None) -> None:
 
 def encode_request(request: Request) -> tuple[Any, ...]:
     """Convert a write request to a tuple for the socket. The payload is already bytes, and is not encoded again."""
-    name, kind = request.id.to_bytes(), int(request.kind)
+    name = request.id.to_bytes()
+    kind = int(request.kind)
     return name, kind, request.payload, request.solo, request.lease, request.sent, request.parts_left, request.access
 
 
@@ -319,9 +321,11 @@ def decode_ran(value: Any) -> Result | StatementError:
         error = StatementError(*value[:3])
         error.access_set = _decode_access_set(value[3])
         return error
-    result, new_ids = decode_result(value[0]), value[1]
+    result = decode_result(value[0])
+    new_ids = value[1]
     assert result is not None
-    result.new_ids, result.access_set = new_ids and NewIds(*new_ids), _decode_access_set(value[2])
+    result.new_ids = new_ids and NewIds(*new_ids)
+    result.access_set = _decode_access_set(value[2])
     result.awaited = value[3]
     return result
 

@@ -41,7 +41,8 @@ COUNTED_BYTES = 256 * 1024
 
 The count helps an operator decide whether to abort the request.
 """
-NO_REQUEST, HELD = -1, -2
+NO_REQUEST = -1
+HELD = -2
 """Special values for ``BlockedEntry.position``, which normally says which request in an entry cannot be applied.
 
 ``NO_REQUEST`` means that no particular request is the cause. ``HELD`` means that the member has not failed, but
@@ -168,16 +169,20 @@ class Aborts(NodePart):
         That is the case if this member is stuck at the request, has promised to wait for the decision on any abort,
         or has nearly used up the time allowed for applying the request.
         """
-        stuck, timed = self._applier.stuck, self._work
+        stuck = self._applier.stuck
+        timed = self._work
         if stuck is not None:
             return self._applier.promised > 0 or (stuck.work is not None and stuck.work.request == request)
         return timed is not None and timed[1].request == request and self._worked > self._budget - MAX_TICK_SECONDS
 
     def _count_time(self) -> None:
-        now, work = monotonic(), self._applier.working()
-        passed, self._ticked = min(now - self._ticked, MAX_TICK_SECONDS), now
+        now = monotonic()
+        work = self._applier.working()
+        passed = min(now - self._ticked, MAX_TICK_SECONDS)
+        self._ticked = now
         if work is None or self._work is None or work[1] is not self._work[1]:
-            self._work, self._worked = work, 0.0
+            self._work = work
+            self._worked = 0.0
         elif work[1].budgeted:
             before, self._worked = self._worked, self._worked + passed
             if before <= self._budget < self._worked:
@@ -196,18 +201,24 @@ class Aborts(NodePart):
         )
 
     def _update_blocked_entry(self, view: RaftView) -> BlockedEntry | None:
-        applier, stuck = self._applier, self._applier.stuck
+        applier = self._applier
+        stuck = self._applier.stuck
         if applier.guard.halted:
             return None
         if self._work is not None and self._worked > self._budget:
-            entry, position, cause, reason = self._work[0], self._work[1].position, Cause.TOO_SLOW, self._overdue()
+            entry = self._work[0]
+            position = self._work[1].position
+            cause = Cause.TOO_SLOW
+            reason = self._overdue()
         elif stuck is None:
             return None
         else:
-            entry, cause = stuck.index, stuck.cause
+            entry = stuck.index
+            cause = stuck.cause
             position = HELD if stuck.held else NO_REQUEST if stuck.work is None else stuck.work.position
             reason = f"{stuck.statement}: {stuck.reason}" if stuck.statement else stuck.reason
-        member, sure = self._driver.member_id, self._never_applied(entry)
+        member = self._driver.member_id
+        sure = self._never_applied(entry)
         if (later := self._latest_disputed(view)) > entry:
             sure = sure or self._never_applied(later)
             return BlockedEntry(
@@ -237,7 +248,8 @@ class Aborts(NodePart):
 
         The database file alone cannot prove that, because the file may have lost writes or been replaced.
         """
-        found, replaced = self._driver.found_index, self._driver.replaced_index
+        found = self._driver.found_index
+        replaced = self._driver.replaced_index
         if entry <= replaced or entry == self._applier.vacuumed:
             return False
         return entry > found or (self._complete() and not self._vacuums(entry))
@@ -288,7 +300,8 @@ class Aborts(NodePart):
         """
         blocked_entries = _blocked_entries(reports)
         for blocked in sorted(blocked_entries.values(), key=lambda each: -each.position):
-            entry, position = blocked.entry, blocked.position
+            entry = blocked.entry
+            position = blocked.position
             if position < 0 or _members_that_applied(entry, reports) or self.is_aborted(entry, position):
                 continue
             if not self._awaited(entry, reports):
@@ -301,7 +314,8 @@ class Aborts(NodePart):
         self, proposal: AbortRecord, view: RaftView, reports: Mapping[str, MemberReport]
     ) -> AbortPhase | None:
         """Decide whether a proposed abort is carried or withdrawn. Return None to wait for more members' promises."""
-        entry, abort = proposal.subject, decode_abort(proposal.payload)
+        entry = proposal.subject
+        abort = decode_abort(proposal.payload)
         if abort is None or _members_that_applied(entry, reports):
             return AbortPhase.WITHDRAWN
         awaited = self._awaited(entry, reports, proposal.index)
@@ -321,7 +335,8 @@ class Aborts(NodePart):
         elif not awaited:
             return AbortPhase.CARRIED
         elif {Awaited.ABSENT, Awaited.DOUBTFUL}.isdisjoint(awaited.values()):
-            silent, late = set(awaited), AbortPhase.WITHDRAWN
+            silent = set(awaited)
+            late = AbortPhase.WITHDRAWN
         else:
             return AbortPhase.WITHDRAWN
         at_work = all((work := reports[member].get("applying")) and work.get("index") == entry for member in silent)
@@ -378,7 +393,9 @@ class Aborts(NodePart):
         if self.blocked_entry is None:
             self._later = None
         elif (undecided := self.undecided(view)) is not None and undecided["abortable"]:
-            entry, position, later = undecided["index"], undecided["position"], self._later
+            entry = undecided["index"]
+            position = undecided["position"]
+            later = self._later
             if later is None or (later.entry, later.position) != (entry, position):
                 state = self._applier.committed_state
                 if state.applied_index >= entry:  # the entry has just been applied
@@ -396,7 +413,8 @@ class Aborts(NodePart):
         blocked = self.blocked_entry
         if blocked is None or blocked.position < 0:
             return None
-        entry, reports = blocked.entry, self._reports()
+        entry = blocked.entry
+        reports = self._reports()
         past = _members_that_applied(entry, reports)
         if past & view.members.voters:
             return None
@@ -414,7 +432,8 @@ class Aborts(NodePart):
                 "cause, start the members that are down, or run `manage.py raft abort`"
             )
         text = f"log entry {entry} cannot be applied ({blocked.reason}): {advice}"
-        position, later = blocked.position, self._later
+        position = blocked.position
+        later = self._later
         status: UndecidedStatus = {"index": entry, "position": position, "abortable": not past, "text": text}
         if later is not None and (later.entry, later.position) == (entry, position) and _all_counted(later, view):
             status["later_writes"] = {"dependent": later.dependent, "text": str(later)}

@@ -169,7 +169,9 @@ class Leader:
 
         On a slow link, a long gap between two parts would otherwise look like the end of the sending.
         """
-        holder, sending, view = self.sequencer.holder, self._sending, self._raft.view
+        holder = self.sequencer.holder
+        sending = self._sending
+        view = self._raft.view
         if holder is not None and sending is not None and sending[0] == holder.id:
             replicating = min(view.commit_index, view.match.get(holder.source, view.last_index)) < view.last_index
             if replicating or self._raft.receiving(holder.source) < SENDING_SECONDS:
@@ -258,7 +260,9 @@ class Leader:
         The result is a pair of the seconds and the holder's description, or None if no such transaction is being
         sent.
         """
-        holder, sending, now = self.sequencer.holder, self._sending, monotonic()
+        holder = self.sequencer.holder
+        sending = self._sending
+        now = monotonic()
         if holder is None or sending is None or sending[0] != holder.id or now - sending[2] > SENDING_SECONDS:
             return None
         return now - sending[1], holder.who
@@ -382,17 +386,20 @@ class Leader:
         if message["lease"] is None:
             self.sequencer.submit(write)
         else:
-            if kind is ItemKind.PART:
-                self._on_part(message["lease"])
-            elif self._sending is not None and self._sending[0] == message["lease"]:
-                self._sending = None
-            holder = self.sequencer.holder
-            if holder is not None and holder.id == message["lease"]:
-                holder.active = monotonic()
-            refusal = self.sequencer.commit(message["lease"], write, again=message["again"])
-            if refusal is not None:
-                self._refuse(refusal)
+            self._submit_under_lease(message["lease"], write, again=message["again"])
         self._arrived = True
+
+    def _submit_under_lease(self, lease: bytes, write: QueuedItem, *, again: bool) -> None:
+        if write.item.kind is ItemKind.PART:
+            self._on_part(lease)
+        elif self._sending is not None and self._sending[0] == lease:
+            self._sending = None
+        holder = self.sequencer.holder
+        if holder is not None and holder.id == lease:
+            holder.active = monotonic()
+        refusal = self.sequencer.commit(lease, write, again=again)
+        if refusal is not None:
+            self._refuse(refusal)
 
     def _on_part(self, lease: bytes) -> None:
         now = monotonic()
@@ -465,7 +472,8 @@ class Leader:
 
         The same confirmation lets the leader grant a read lease, if the barrier asks for one.
         """
-        number, term = message["number"], message.get("raft_term")
+        number = message["number"]
+        term = message.get("raft_term")
         if message.get("lease"):
             self._lease_requests[peer] = number
 

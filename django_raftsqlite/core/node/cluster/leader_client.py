@@ -430,10 +430,12 @@ class LeaderClient(NodePart):
         return taken
 
     def _send_claim(self) -> None:
-        claim, target = self._claim, (self._view.leader or "", self._session)
+        claim = self._claim
+        target = (self._view.leader or "", self._session)
         if claim is None or self._view.leader is None or claim.sent_to == target:
             return
-        claim.sent_to, claim.deferred = target, None
+        claim.sent_to = target
+        claim.deferred = None
         who = self._lease.who()
         message = LeaseRequest(
             type="node.lease",
@@ -455,7 +457,8 @@ class LeaderClient(NodePart):
         self._request_barrier()
 
     def _request_barrier(self) -> None:
-        self._barrier_sent, self._barrier_session = monotonic(), self._session
+        self._barrier_sent = monotonic()
+        self._barrier_session = self._session
         # Send Raft's own term: the view's may be older than a vote of this member.
         message = Barrier(type="node.barrier", number=self._barrier_number, raft_term=self._host.term)
         if self._read_lease.asks:
@@ -500,7 +503,8 @@ class LeaderClient(NodePart):
     # From the leader --------------------------------------------------------------------------------------
 
     def _on_granted(self, peer: str, message: LeaseGranted) -> None:
-        claim, index = self._claim, message["index"]
+        claim = self._claim
+        index = message["index"]
         self.row_locks.has_locks = bool(message.get("has_locks"))
         if claim is None or claim.id != message["lease"]:
             self._to_leader(LeaseReleased(type="node.release", lease=message["lease"]))

@@ -19,7 +19,8 @@ from ..rows.hints import HintFile, encode_hints
 from ..rows.lock_manager import LockManager
 from .sequencer import QueuedItem, Sequencer
 
-_WANTED, _COUNTERS = b"row locks", b"id counters"
+_WANTED = b"row locks"
+_COUNTERS = b"id counters"
 _PLACEHOLDER = Item(ItemKind.LOCK_STATE, b"")
 """What stands for the lock manager in the sequencer's queue. The item gets its content when it is proposed."""
 
@@ -56,7 +57,9 @@ class LeaderLocks:
         if (term := view.term if view.role == "leader" else 0) == self.manager.term:
             return
         self.manager = LockManager(term, self._raft.view.last_index, term and self._raft.payload_term)
-        self._unreported, self._informed, self._lineage = set(), frozenset(), self._host.lineage
+        self._unreported = set()
+        self._informed = frozenset()
+        self._lineage = self._host.lineage
         if term:
             hinted_in, hints = self._hint_file.load()
             hints = [hint for hint in hints if hint[0].lineage == self._lineage]
@@ -133,13 +136,16 @@ class LeaderLocks:
         for peer in sorted(connected - self._informed if hint == self._hint_file.data else connected):
             self._raft.send(peer, RowsHint(type="node.rows_hint", hint=hint))
         self._hint_file.store(hint)
-        self._informed, self._hinted = connected, self._ticked
+        self._informed = connected
+        self._hinted = self._ticked
 
     # ---- the sequencer
 
     def follow_lease(self, *, may_grant: bool) -> None:
         """Let the lock manager grant locks unless the write lease is in use, and queue the items that it needs."""
-        manager, sequencer, holder = self.manager, self._sequencer, self._sequencer.holder
+        manager = self.manager
+        sequencer = self._sequencer
+        holder = self._sequencer.holder
         manager.set_lease(holder.id if holder else None, is_open=not sequencer.lease_is_used, knows_all=may_grant)
         if manager.revoked or (holder is not None and manager.awaits_lease):
             sequencer.submit(QueuedItem(_WANTED, _PLACEHOLDER, False, "", inf))
@@ -151,7 +157,8 @@ class LeaderLocks:
 
     def judge(self, batch: Iterable[QueuedItem], index: int) -> list[Item]:
         """Return the items of the entry with this index. A refusal replaces each write that would pass a lock."""
-        manager, items = self.manager, []
+        manager = self.manager
+        items = []
         before, manager.last_index = manager.last_index, index
         for write in batch:
             if write.item is _PLACEHOLDER:

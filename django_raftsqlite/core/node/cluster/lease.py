@@ -261,7 +261,8 @@ class LeaseQueue:
             if held:
                 self._holder = None
             write_lock.reset()
-            write_lock.lost, write_lock.moved = None, False
+            write_lock.lost = None
+            write_lock.moved = False
             self._waiting.appendleft(write_lock)
             if held and self._claim is not None and self._index is not None:
                 self._host.defer_lease(self._claim, self._index)
@@ -329,7 +330,8 @@ class LeaseQueue:
             self._watchers[watcher] = changed, end
             try:
                 while (now := monotonic()) < end:
-                    write_lock, due = self._holder, inf
+                    write_lock = self._holder
+                    due = inf
                     if write_lock is not None and write_lock.author.watcher == watcher:
                         self._blocking_holder()
                         if (due := write_lock.timer.ask_if_due(now, self._lease_timeout, self._closes)) <= now:
@@ -398,7 +400,8 @@ class LeaseQueue:
             first = self._waiting[0]
             self._claim = secrets.token_bytes(16)
             try:
-                self._claimed, self._oldest_remote = monotonic(), inf
+                self._claimed = monotonic()
+                self._oldest_remote = inf
                 self._host.claim_lease(
                     self._claim, str(first), all(write_lock.nowait for write_lock in self._waiting)
                 )
@@ -441,8 +444,10 @@ class LeaseQueue:
             if self._claim != claim:
                 return False
             if self._index is None:
-                self._index, self._term = index, term
-                self._elsewhere, self._lock_requested = None, False
+                self._index = index
+                self._term = term
+                self._elsewhere = None
+                self._lock_requested = False
                 self._next()
             return True
 
@@ -545,7 +550,8 @@ def take_write_lock(
     out, return None before the grant, and raise Behind after it. Raises LeaseTimeout if a NOWAIT request would
     have to wait.
     """
-    index, grace_seconds = 0, UNUSABLE_LEASE_SECONDS
+    index = 0
+    grace_seconds = UNUSABLE_LEASE_SECONDS
     lease_queue.take(write_lock)
     while True:
         granted = write_lock.wait(left)

@@ -95,7 +95,8 @@ class MemberChangeSender(NodePart):
         """
         if not self.waits:
             return
-        view, now = self._raft.view, monotonic()
+        view = self._raft.view
+        now = monotonic()
         for pending in list(self._pending.values()):
             if view.role != "leader" or view.term != pending.term:
                 del self._pending[pending.token]  # The sender repeats the request to the next leader.
@@ -121,7 +122,8 @@ class MemberChangeSender(NodePart):
     def on_message(self, peer: str, message: ChangeRequest | ChangeAnswer) -> None:
         match message["type"]:
             case "node.members_ask":
-                verb, address = str(message["verb"]), str(message["address"])
+                verb = str(message["verb"])
+                address = str(message["address"])
                 self._on_request(peer, bytes(message["token"]), verb, address, message)
             case "node.members_told":
                 request = self._requests.get(message["token"])

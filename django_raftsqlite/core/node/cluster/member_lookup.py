@@ -76,7 +76,8 @@ class MemberLookup(NodePart):
     def _on_leader(self, answer: str | Exception | None) -> None:
         self._due = monotonic() + INTERVAL_SECONDS
         if not isinstance(answer, Exception):
-            self._leader, self._leader_found = answer, monotonic()
+            self._leader_found = monotonic()
+            self._leader = answer
 
     def _on_answer(self, answer: frozenset[str] | Named | Exception) -> None:
         self._due = monotonic() + INTERVAL_SECONDS

@@ -143,15 +143,19 @@ _REPORT_FIELDS: dict[str, tuple[type, ...]] = {
 }
 
 
+def _check_field_types(message: MemberReport) -> None:
+    for name, types in _REPORT_FIELDS.items():
+        value = message.get(name)
+        if value is not None and (not isinstance(value, types) or isinstance(value, bool)):
+            raise ValueError(f"{name} has the wrong type")
+
+
 def _checked(message: MemberReport) -> MemberReport:
     """Return a message as a report, or raise ValueError if a field has the wrong type.
 
     Reports are checked on arrival because every later tick reads them.
     """
-    for name, types in _REPORT_FIELDS.items():
-        value = message.get(name)
-        if value is not None and (not isinstance(value, types) or isinstance(value, bool)):
-            raise ValueError(f"{name} has the wrong type")
+    _check_field_types(message)
     for state in (message.get("state"), message.get("compared")):
         if state is not None and [type(each) for each in state] != [int, bytes]:
             raise ValueError("a state must be an index and a digest")

@@ -7,7 +7,8 @@ from math import inf
 
 from ...sqlite.replay import locks
 
-CHECK_SHARE, ENTRY_SHARE = 0.25, 0.75
+CHECK_SHARE = 0.25
+ENTRY_SHARE = 0.75
 """The minimum intervals between two checks for unrenewed locks, and between two log entries that let locks expire.
 
 Both are fractions of :data:`~...sqlite.replay.locks.MAX_STEP_MS`, the most that one entry advances the clock by which

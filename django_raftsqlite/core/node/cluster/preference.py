@@ -31,7 +31,8 @@ MAX_WAIT_SECONDS = 3600.0
 The required time begins at ``STEADY_SECONDS``. It doubles whenever the voter loses the leadership soon after getting
 it, or a leadership transfer to the voter fails.
 """
-FOLLOWING_STEADY_SECONDS, FOLLOWING_MAX_WAIT_SECONDS = 3.0, 60.0
+FOLLOWING_STEADY_SECONDS = 3.0
+FOLLOWING_MAX_WAIT_SECONDS = 60.0
 """The values that replace ``STEADY_SECONDS`` and ``MAX_WAIT_SECONDS`` in a following cluster.
 
 They set how long a voter must be healthy before receiving the leadership, at first and at most. They are shorter
@@ -194,10 +195,12 @@ class Preference:
                 if now > healthy.deadline:
                     healthy.since = now
                 if (report.get("applied") or 0) >= healthy.index:
-                    healthy.index, healthy.deadline = report["commit"], now + LAG_SECONDS
+                    healthy.index = report["commit"]
+                    healthy.deadline = now + LAG_SECONDS
 
     def _watch_tenure(self, now: float, view: RaftView, heard: Mapping[str, MemberReport]) -> None:
-        tenure, leader = self._tenure, view.leader
+        tenure = self._tenure
+        leader = view.leader
         if leader is None:
             return
         if tenure is not None and tenure.leader == leader:
@@ -242,7 +245,8 @@ class Preference:
     def _hand_over(self, successor: str, term: int) -> None:
         if self._requested == (successor, term):
             self._wait_longer(successor)
-        self._requested, self._due = (successor, term), None
+        self._requested = (successor, term)
+        self._due = None
         del self._healthy[successor]
         if self._following is None:
             why = "has a higher priority"

@@ -49,7 +49,8 @@ class Receipts(NodePart):
 
     def request(self, index: int, done: Callable[[bool], object]) -> None:
         """Call ``done`` when the nearby members have applied the entry ``index``."""
-        view, self._requested_index = self._raft.view, max(index, self._requested_index)
+        view = self._raft.view
+        self._requested_index = max(index, self._requested_index)
         near = {peer for peer in view.connected if view.round_trips.get(peer, 0.0) <= NEAR_SECONDS}
         for peer in sorted(near):
             self._raft.send(peer, Receipt(type="node.receipt_wanted", index=index))

@@ -62,7 +62,8 @@ class Responsiveness:
         Call this on every tick. Time in which the leader was suspended, or was receiving data from the holder, does
         not count as silence.
         """
-        suspended, self._ticked = max(now - self._ticked - LATE_TICK_SECONDS, 0.0), now
+        suspended = max(now - self._ticked - LATE_TICK_SECONDS, 0.0)
+        self._ticked = now
         if holder is None:
             return inf
         view = self._raft.view

@@ -216,7 +216,8 @@ class Sequencer:
         """
         if self.holder is None or self.holder.id != lease:
             return False
-        self.holder.who, self.holder.active = who, now
+        self.holder.who = who
+        self.holder.active = now
         return True
 
     def busy(self) -> list[Refusal]:
@@ -239,7 +240,9 @@ class Sequencer:
             return None
         if not holder.spare:
             holder.active = now  # until now, the holder had no reason to send anything
-        holder.notified, holder.spare, holder.urged = bool(self._queue), True, holder.urged or urges
+        holder.notified = bool(self._queue)
+        holder.spare = True
+        holder.urged = holder.urged or urges
         return holder
 
     def count_writes(self) -> int:

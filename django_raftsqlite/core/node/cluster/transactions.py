@@ -94,7 +94,8 @@ class Transactions:
         ]
         waits = {wait.waiter: wait for wait in reversed(self.waits())}
         for known in list(self._row_locks.owners.values()):
-            owner, name = known.owner, known.owner.name[:ID_LENGTH]
+            owner = known.owner
+            name = known.owner.name[:ID_LENGTH]
             if name not in self._open:
                 state = "committing" if known.is_committing else _state(waits.get(name))
                 seconds = round(owner.age + now - known.heard, 1)
@@ -106,30 +107,41 @@ class Transactions:
         why = f"the transaction was ended by {by}; nothing of it was committed"
         with self._mutex:
             write_lock = self._open.get(name)
-            how = next((how for each, how in reversed(self._over) if each == name), None)
-            if (known := self._row_locks.find(name)) is not None:
-                how = HAS_LOCKS
-            elif how != COMMITTED:
-                how = self._row_locks.outcome(name) or how
+            known = self._row_locks.find(name)
+            how = HAS_LOCKS if known is not None else self._outcome(name)
             if write_lock is None and how is None:
                 return None
             if (known and known.is_committing) or (
                 write_lock is not None and not self._lease_queue.end(write_lock, why)
             ):
                 return EndResult(False, f"the transaction {name} is being committed, and can no longer be ended")
-            if write_lock is None and name in self._ended:
-                return EndResult(False, f"the transaction {name} has already been ended")
-            if write_lock is None and how not in {ROLLED_BACK, YIELDED, HAS_LOCKS}:
-                return EndResult(False, f"the transaction {name} {how}: it cannot be ended")
-            while len(self._ended) >= REMEMBERED:
-                del self._ended[next(iter(self._ended))]
-            self._ended[name] = why
+            if write_lock is None and (refusal := self._why_too_late(name, how)):
+                return EndResult(False, refusal)
+            self._remember_ended(name, why)
         if known is not None:
             self._row_locks.end(known.owner.name, why)
         if write_lock is None and how == ROLLED_BACK:
             return EndResult(False, f"the transaction {name} has already been rolled back")
         what = f"it {how}" if write_lock is None else f"{write_lock.who}: {write_lock.latest}"
         return EndResult(True, f"the transaction {name} was ended: {what}")
+
+    def _outcome(self, name: str) -> str | None:
+        """Return what became of a transaction without row locks, if that is remembered. Call with the mutex."""
+        how = next((how for each, how in reversed(self._over) if each == name), None)
+        return how if how == COMMITTED else self._row_locks.outcome(name) or how
+
+    def _why_too_late(self, name: str, how: str | None) -> str | None:
+        """Return why a transaction without the write lock cannot be ended, if so. Call with the mutex."""
+        if name in self._ended:
+            return f"the transaction {name} has already been ended"
+        if how not in {ROLLED_BACK, YIELDED, HAS_LOCKS}:
+            return f"the transaction {name} {how}: it cannot be ended"
+        return None
+
+    def _remember_ended(self, name: str, why: str) -> None:
+        while len(self._ended) >= REMEMBERED:
+            del self._ended[next(iter(self._ended))]
+        self._ended[name] = why
 
 
 def _state(wait: Wait | None) -> str:

@@ -69,11 +69,13 @@ class WriteLockTimer:
         """Record the end of a pause."""
         self._began = monotonic()
         self._idled += max(self._began - max(self.used, self._wanted_since), 0.0)
-        self.busy, self.ran = True, self.ran or statement
+        self.busy = True
+        self.ran = self.ran or statement
 
     def end_work(self, *, replayed: float) -> None:
         """Record the beginning of a pause. A return would take the share ``replayed`` of the work's time again."""
-        self.used, self.busy = monotonic(), False
+        self.used = monotonic()
+        self.busy = False
         seconds = self.used - self._began
         self.worked += seconds
         self.replay += seconds * replayed
@@ -85,7 +87,9 @@ class WriteLockTimer:
 
     def stay(self, timeouts: LockTimeouts) -> None:
         """Record that the transaction keeps the write lock, with these limits."""
-        self.timeouts, self.urgency, self.yields = timeouts, Urgency.NONE, False
+        self.timeouts = timeouts
+        self.urgency = Urgency.NONE
+        self.yields = False
 
     # ---- the lease queue
 
@@ -107,7 +111,8 @@ class WriteLockTimer:
 
         ``closes`` is the time by which the host needs the write lock to be free.
         """
-        blocks, limit = self._wanted_since < inf, self.limit(lease_timeout, closes)
+        blocks = self._wanted_since < inf
+        limit = self.limit(lease_timeout, closes)
         working = self.busy or not self.ran or self.yields
         again = (now if working else self._asked_at) + ASK_AGAIN_SECONDS
         due = max(self.due(limit) if blocks else self._reports_at, again)

@@ -50,7 +50,8 @@ class Digests:
 
     def clear(self) -> None:
         """Forget all digests, because the database's content has been replaced."""
-        self._kept, self.expected = OrderedDict(), {}
+        self._kept = OrderedDict()
+        self.expected = {}
 
 
 def majority(votes: Mapping[str, bytes], voters: Set[str]) -> bytes | None:
@@ -106,13 +107,15 @@ class Divergence(NodePart):
 
     def agreeing(self, tick: Tick) -> set[str]:
         """Return the members that have applied the log up to the latest configuration, with this node's results."""
-        since, reports = tick.view.members.index, tick.reports.items()
+        since = tick.view.members.index
+        reports = tick.reports.items()
         states = {peer: each["state"] for peer, each in reports if _is_healthy(each) and each["applied"] >= since}
         return {peer for peer, (index, digest) in states.items() if self._digests.get(index) == digest}
 
     def tick(self, tick: Tick) -> None:
         """Compare the digests in the members' recent reports (``heard``) and, on the leader, conduct the vote."""
-        (view, heard), suspect = tick, self._file_health.suspect is not None
+        view, heard = tick
+        suspect = self._file_health.suspect is not None
         differing_index = None if suspect else self._compare(heard)
         if view.role != "leader" or not view.established:
             self._vote = None
@@ -134,7 +137,9 @@ class Divergence(NodePart):
             self._count(vote, view, heard)
 
     def on_message(self, peer: str, message: DigestVote) -> None:
-        index, view, suspect = int(message["index"]), self._raft.view, self._file_health.suspect is not None
+        index = int(message["index"])
+        view = self._raft.view
+        suspect = self._file_health.suspect is not None
         mine = self._digests.get(index)
         match message["type"]:
             case "node.diverged_ask":

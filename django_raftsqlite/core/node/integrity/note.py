@@ -69,7 +69,8 @@ class FileNote:
         self.known: FileIdentity | None = stored["whole"] or stored["written"] if stored else None
         self.lost: FileIdentity | None = None
         if stored is not None:
-            self.touched, self.left = stored["touched"], stored["whole"]
+            self.touched = stored["touched"]
+            self.left = stored["whole"]
             if config.durable or stored["boot"] == boot() != "":
                 self._written = stored["written"]
             self.changed = self._find_change(stored["whole"], stored.get("expected"))
@@ -199,7 +200,8 @@ class FileNote:
 
         ``whole`` is the closed file's identity, or None if another connection still had the file open. Never raises.
         """
-        database, durable = self._config.name, self._config.durable
+        database = self._config.name
+        durable = self._config.durable
         try:
             if durable:
                 if whole is None:

@@ -138,7 +138,8 @@ class StartGate:
         if self.open:
             return
         if view.leader is not None or is_receiving(self._raft, view):
-            self._leaderless, self.gave_up = None, False
+            self._leaderless = None
+            self.gave_up = False
         elif self._leaderless is None:
             self._leaderless = monotonic()
         elif monotonic() - self._leaderless > election_seconds(view):
@@ -154,7 +155,8 @@ class StartGate:
 
     def _check_caught_up(self) -> None:
         if self.caught_up_at is None and self._has_applied:
-            self.caught_up_at, self._waived = self._committed, True  # also if an older snapshot is installed later
+            self.caught_up_at = self._committed
+            self._waived = True  # also if an older snapshot is installed later
             try:
                 self._note.set_new(False)
             except OSError as error:

@@ -128,11 +128,17 @@ class SuspectMarker:
                 status = os.fstat(file.fileno())
                 content = json.load(file)
         except FileNotFoundError:
-            self._seen, self.reason, self.removed = None, None, False
+            self._seen = None
+            self.reason = None
+            self.removed = False
             return
-        self.generation, self.reason = int(content["generation"]), content["reason"]
+        generation = int(content["generation"])
+        self.reason = content["reason"]
+        self.generation = generation
         self.removed = bool(content.get("removed"))
-        self.applied, self.digest = int(content.get("applied", 0)), content.get("digest")
+        applied = int(content.get("applied", 0))
+        self.digest = content.get("digest")
+        self.applied = applied
         self._seen = status.st_ino, status.st_mtime_ns, status.st_size
 
 
@@ -239,7 +245,8 @@ class FileHealth:
         self._resynced.append(monotonic())
         self.mark.set(None)
         with self._mutex:
-            reason, self.suspect, self.min_index = self.suspect, None, 0
+            reason, self.suspect = self.suspect, None
+            self.min_index = 0
         logger.warning(
             "node %s has copied the database from a healthy member, and is serving again; it was suspect: %s",
             self._config.address,

@@ -6,6 +6,7 @@ import logging
 import os
 import sys
 import threading
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -17,7 +18,7 @@ from ...sqlite.determinism.connections import SQLiteConnection
 from ...sqlite.file.content import Content, hash_content
 from ...sqlite.replay.machine import StateMachine
 from ..interfaces import Host, NodePart, Tick
-from ..messages.members import WrongContent
+from ..messages.members import MemberReport, WrongContent
 from ..threads import Stopped, Worker
 from .divergence import majority
 from .note import FileNote
@@ -119,7 +120,12 @@ class Verification(NodePart):
         if right is None or self._reported == (mine["id"], wrong):
             return
         self._reported = mine["id"], wrong
-        agreeing = " and ".join(sorted(votes.keys() - wrong))
+        self._mark_suspect(wrong, " and ".join(sorted(votes.keys() - wrong)), right, mine, results)
+
+    def _mark_suspect(
+        self, wrong: frozenset[str], agreeing: str, right: bytes, mine: Mapping[str, Any], results: Mapping[str, Any]
+    ) -> None:
+        """Tell the members ``wrong`` that their content lacks the digest ``right``, which ``agreeing`` have."""
         for member in sorted(wrong):
             reason = f"its content at log entry {mine['index']}, row by row, differs from that of {agreeing}"
             problem = results[member].get("problem")
@@ -143,7 +149,8 @@ class Verification(NodePart):
 
     def forget(self) -> None:
         """Discard the latest result and cancel a running verification, because the database has been replaced."""
-        self._newest, self.latest = b"", None
+        self._newest = b""
+        self.latest = None
 
     def close(self) -> None:
         """Stop the worker thread, and close the connections that hold read snapshots for hashing."""
@@ -182,7 +189,8 @@ class StartupComparison(NodePart):
     def begin(self, reason: str) -> None:
         """Run the same check while the node runs, for a file that is too large to be checked by its pages alone."""
         self._verification.forget()
-        self._note.touched, self._warned = reason, False
+        self._note.touched = reason
+        self._warned = False
 
     def tick(self, tick: Tick) -> None:
         """If another program opened the database file, have the members compare their content.
@@ -190,29 +198,27 @@ class StartupComparison(NodePart):
         Request the comparison, and evaluate the results in the members' reports (``heard``).
         """
         view, heard = tick
-        touched, mine = self._note.touched, self._verification.latest
+        touched = self._note.touched
+        mine = self._verification.latest
         if touched is None or view.members.voters <= {self._address}:
             return
         if not self._warned:
             self._warned = True
             logger.warning("node %s: %s; the members compare their contents", self._address, touched)
         results = {peer: result for peer, report in heard.items() if (result := report.get("verified")) is not None}
-        # If the log holds the request twice, the members may have hashed different states.
-        if mine is None or any(
-            each["id"] == mine["id"] and each["index"] != mine["index"] for each in results.values()
-        ):
+        if mine is None or _hashed_different_states(mine, results):
             if view.leader is not None and monotonic() >= self._next:
                 self._next = monotonic() + ORDER_INTERVAL_SECONDS
                 self._host.order_verification()
             return
-        if mine["digest"] is None:
-            return
-        digests = {
-            peer: bytes(each["digest"])
-            for peer, each in results.items()
-            if each["id"] == mine["id"] and each["digest"]
-        }
-        sure = {peer for peer in digests if not heard[peer].get("touched") and heard[peer].get("suspect") is None}
+        if mine["digest"] is not None:
+            self._judge(touched, mine, results, tick)
+
+    def _judge(self, touched: str, mine: Mapping[str, Any], results: Mapping[str, Any], tick: Tick) -> None:
+        """Decide from the other members' ``results`` whether this node's content is right, wrong, or undecidable."""
+        view, heard = tick
+        digests = _digests_of(mine["id"], results)
+        sure = {peer for peer in digests if _is_sure_of_its_file(heard[peer])}
         right = majority({**digests, self._address: mine["digest"]}, view.members.voters)
         if mine["digest"] == right or any(digests[peer] == mine["digest"] for peer in sure):
             self._note.compared()
@@ -236,3 +242,19 @@ class StartupComparison(NodePart):
         if self._differs is None or self._differs[0] != verification:
             self._differs = verification, now
         return now - self._differs[1] < RESULT_TIMEOUT_SECONDS
+
+
+def _hashed_different_states(mine: Mapping[str, Any], results: Mapping[str, Any]) -> bool:
+    """Return whether a member hashed at another entry, which can happen if the log holds the request twice."""
+    return any(each["id"] == mine["id"] and each["index"] != mine["index"] for each in results.values())
+
+
+def _digests_of(verification: bytes, results: Mapping[str, Any]) -> dict[str, bytes]:
+    """Return the digests of the members that have finished a verification."""
+    return {
+        peer: bytes(each["digest"]) for peer, each in results.items() if each["id"] == verification and each["digest"]
+    }
+
+
+def _is_sure_of_its_file(report: MemberReport) -> bool:
+    return not report.get("touched") and report.get("suspect") is None

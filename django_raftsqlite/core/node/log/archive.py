@@ -132,8 +132,10 @@ class Archiver(NodePart):
         self._first = 0
         self._written: str | None = None  # the path of the newest segment, while this node leads
         self._check = StorageCheck(self._worker, self._touch)
-        self._key, self._folder = key, driver.config.log.parent
-        self._drills, self._own_backup = Drills(self._folder), LastBackup(self._folder)
+        self._key = key
+        self._folder = driver.config.log.parent
+        self._drills = Drills(self._folder)
+        self._own_backup = LastBackup(self._folder)
         self._key_watch = KeyWatch(Worker(f"raftsqlite-keys {name}", driver), key, unopened, self._folder)
         self.archived: int | None = None
         self.gap: int | None = None
@@ -153,7 +155,9 @@ class Archiver(NodePart):
     def status(self, view: RaftView) -> dict[str, Any]:
         """Return the archive's part of the node's status. ``behind`` counts the entries that are not archived yet."""
         archive = self._applier.archive
-        others, backed_up, gap = self._others(), self._backed_up(), self.gap
+        others = self._others()
+        backed_up = self._backed_up()
+        gap = self.gap
         if gap is None and backed_up and archive is not None:
             # No earlier backup leads into a new archive, or past another program's edit.
             gap = max(0 if archive.left else archive.begun, self._driver.logged_from)
@@ -222,7 +226,8 @@ class Archiver(NodePart):
             logger.exception("the log is no longer being archived")
 
     def _tick(self, view: RaftView) -> None:
-        now, self._first = monotonic(), view.first_index
+        now = monotonic()
+        self._first = view.first_index
         self._key_watch.tick(self._applier.archive.name.hex() if self._applier.archive else None, self._others)
         if view.role != "leader" or not view.established:
             self._follow(view)
@@ -234,6 +239,10 @@ class Archiver(NodePart):
             self._report_problem("the storage has not answered for a minute. If that lasts, restart the leader")
         if self._busy_since is not None or now < self._due or self._applier.applied.index < self._led[1]:
             return
+        self._take_next_step(view, now)
+
+    def _take_next_step(self, view: RaftView, now: float) -> None:
+        """Begin an archive, leave it, inspect it, or ship entries to it, as a leader that is not busy."""
         archive = self._applier.archive
         if archive is None:
             if self._applier.state.protocol >= ARCHIVE_SINCE:
@@ -262,12 +271,19 @@ class Archiver(NodePart):
         return None
 
     def _follow(self, view: RaftView) -> None:
-        self._term, self._due, self._failures, self._sure = None, 0.0, 0, False
-        self._parted, self._doubted, self._written = None, b"", None
+        self._term = None
+        self._due = 0.0
+        self._failures = 0
+        self._sure = False
+        self._parted = None
+        self._doubted = b""
+        self._written = None
         self._entry_fetcher.drop()
         report = self._member_reports.of_leader().get("archive")
         if isinstance(report, dict) and report.get("sure"):
-            self.archived, self.gap, self.problem = report["index"], report["gap"], report["problem"]
+            self.archived = report["index"]
+            self.gap = report["gap"]
+            self.problem = report["problem"]
             self._check.follow(view.leader, report.get("written"))
         elif isinstance(report, dict) and report.get("problem"):  # the leader cannot even read the archive
             self.problem = report["problem"]
@@ -280,7 +296,9 @@ class Archiver(NodePart):
     # Where to continue ---------------------------------------------------------------------------------------
 
     def _inspect_archive(self, archive: Archive, view: RaftView) -> None:
-        term, committed, needed = view.term, view.commit_index, max(archive.begun, self._backed_up() + 1)
+        term = view.term
+        committed = view.commit_index
+        needed = max(archive.begun, self._backed_up() + 1)
 
         def look() -> tuple[int, int | None, int | None]:
             if not self._key:
@@ -303,9 +321,14 @@ class Archiver(NodePart):
             if parted is not None:
                 self._part(archive, parted, view)
                 return
-            self._doubted, self._given_up = b"", None
-            self._term, self._name, self._sure, self._sending = term, archive.name, True, ()
-            self.archived, self.gap = last, gap
+            self._doubted = b""
+            self._given_up = None
+            self._term = term
+            self._name = archive.name
+            self._sure = True
+            self._sending = ()
+            self.archived = last
+            self.gap = gap
             logger.info("the archive %s holds the log up to index %d", archive.name.hex(), last)
 
         self._run(look, looked)
@@ -381,10 +404,12 @@ class Archiver(NodePart):
         the first call only schedules a second inspection, and the second call decides to switch.
         """
         if self._doubted != archive.name:
-            self._doubted, self._term = archive.name, None
+            self._doubted = archive.name
+            self._term = None
             self._due = monotonic() + max(self._config.interval, 2 * view.election_timeout)
             return
-        self._parted, self._due = (archive.name, last), 0.0
+        self._parted = (archive.name, last)
+        self._due = 0.0
         self.problem = (
             f"a copy of this database, which runs elsewhere, writes to the archive {archive.name.hex()}: the entries "
             f"after log index {last} are not this database's, so a new archive starts there. Give the copy its own "
@@ -406,9 +431,11 @@ class Archiver(NodePart):
             known = self._applier.digests
             self._digests = {index: digest for index, _, _ in found if (digest := known.get(index)) is not None}
         if not entries:
-            self._due, self.problem = monotonic() + self._config.interval, None
+            self._due = monotonic() + self._config.interval
+            self.problem = None
             return
-        more, digests = entries[-1][0] < view.commit_index, self._digests
+        more = entries[-1][0] < view.commit_index
+        digests = self._digests
 
         def ship() -> SegmentName | int:
             name, data = encode_segment(archive.name, entries, digests)
@@ -439,7 +466,8 @@ class Archiver(NodePart):
             found = self._entry_fetcher.get(archived + 1, first - 1, view)
             if found is not None:
                 return found or None
-            self._given_up, self.gap = archived, first
+            self._given_up = archived
+            self.gap = first
             logger.error(
                 "the archive lacks the log entries %d to %d, which were truncated from the log before they could be "
                 "archived, and which no reachable member has: point-in-time recovery is not possible from there "
@@ -474,7 +502,8 @@ class Archiver(NodePart):
         A partial file of the same name is replaced. If another database has written to the archive, nothing is
         uploaded, and the result is the last index at which the archive matches this node's log.
         """
-        store, path = self._opened(), name.path(archive.name)
+        store = self._opened()
+        path = name.path(archive.name)
         recent = sorted(self._known)[-RECENT:]
         names = store.names(path.rpartition("/")[0], str(recent[0]) if len(recent) == RECENT else "")
         there = {found for each in names if (found := parse_name(each)) is not None}
@@ -502,7 +531,8 @@ class Archiver(NodePart):
         def finished(result: Any) -> None:
             self._busy_since = None
             if not isinstance(result, Exception):
-                self._failures, self.problem = 0, None
+                self._failures = 0
+                self.problem = None
                 done(result)
             elif not isinstance(result, Stopped):
                 self._failures += 1

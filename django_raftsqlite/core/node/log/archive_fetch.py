@@ -52,7 +52,10 @@ class EntryFetcher(NodePart):
 
     def drop(self) -> None:
         """Cancel the current fetch, and discard the received entries."""
-        self._wanted, self._source, self._found, self._waits_until = None, None, (), 0.0
+        self._wanted = None
+        self._source = None
+        self._found = ()
+        self._waits_until = 0.0
         self._requested.clear()
 
     def get(self, first: int, last: int, view: RaftView) -> Sequence[LogEntry] | None:
@@ -93,7 +96,8 @@ class EntryFetcher(NodePart):
         view = self._driver.view
         match message["type"]:
             case "node.archive_want":
-                first, last = int(message["first"]), min(int(message["last"]), view.commit_index)
+                first = int(message["first"])
+                last = min(int(message["last"]), view.commit_index)
                 entries = self._driver.entries(first, last, PIECE) if first > view.first_index else []
                 self._driver.send(peer, EntriesAnswer(type="node.archive_part", first=first, entries=entries))
             case "node.archive_part":

@@ -33,7 +33,8 @@ class StorageCheck:
     """
 
     def __init__(self, worker: Worker, read: Callable[[str], object]) -> None:
-        self._worker, self._read = worker, read
+        self._worker = worker
+        self._read = read
         self._busy = False
         self._due = 0.0
         self._failures = 0
@@ -46,12 +47,16 @@ class StorageCheck:
         if self._busy or not isinstance(segment, str) or segment == self._found:
             return
         if leader != self._leader or monotonic() >= self._due:
-            self._busy, self._leader = True, leader
+            self._busy = True
+            self._leader = leader
             self._worker.run(lambda: self._read(segment), lambda result: self._checked(segment, result))
 
     def lead(self) -> None:
         """Forget the results, since this node now leads and the other members check this node's segments."""
-        self._leader, self._found, self._failures, self.problem = None, None, 0, None
+        self._leader = None
+        self._found = None
+        self._failures = 0
+        self.problem = None
 
     def _checked(self, segment: str, result: object) -> None:
         self._busy = False
@@ -62,7 +67,9 @@ class StorageCheck:
             self._due = monotonic() + min(RETRY_SECONDS * self._failures, CHECK_INTERVAL_SECONDS)
             self.problem = str(result) if self._failures > 1 else None
         else:
-            self._found, self._failures, self.problem = segment, 0, None
+            self._found = segment
+            self._failures = 0
+            self.problem = None
             self._due = monotonic() + CHECK_INTERVAL_SECONDS
 
 
@@ -73,8 +80,13 @@ class KeyWatch:
     """
 
     def __init__(self, worker: Worker, key: KeyFile, search: Callable[[], list[str]], folder: Path) -> None:
-        self.worker, self._key, self._search, self._folder = worker, key, search, folder
-        self._due, self._search_due, self._reading_since = 0.0, 0.0, -inf if key else inf
+        self.worker = worker
+        self._key = key
+        self._search = search
+        self._folder = folder
+        self._due = 0.0
+        self._search_due = 0.0
+        self._reading_since = -inf if key else inf
         self._searched: object = None
         self._keys: list[str] | str = []
         self.unopened: list[str] = []
@@ -88,7 +100,8 @@ class KeyWatch:
     def tick(self, archive: str | None, others: Callable[[], Mapping[str, Mapping[str, Any]]]) -> None:
         """Start a look, if one is due. ``others()`` has the members' reports. The archiver names a failed storage."""
         if monotonic() >= self._due:
-            self._due, told = inf, any(report.get("encrypts") for report in others().values())
+            told = any(report.get("encrypts") for report in others().values())
+            self._due = inf
             self.worker.run(lambda: self._look(archive, told=told), lambda _: setattr(self, "_due", monotonic() + 1))
 
     def _look(self, archive: str | None, *, told: bool) -> None:
@@ -103,7 +116,8 @@ class KeyWatch:
         self.encrypts = (self._folder / NOTE).exists()
         state = self._keys, archive, read_last_backup(self._folder)
         if state != self._searched or began > self._search_due:
-            self._searched, self._search_due = state, began + CHECK_INTERVAL_SECONDS
+            self._searched = state
+            self._search_due = began + CHECK_INTERVAL_SECONDS
             self.unopened = self._search()
             # A warning should end soon after its files are removed, but a large storage takes long to search.
             self._search_due = began + (3 + 20 * (monotonic() - began) if self.unopened else SEARCH_INTERVAL_SECONDS)
@@ -120,7 +134,9 @@ class Drills:
     def own(self) -> dict[str, float]:
         """Map each outcome, such as "passed", to the time of this machine's last drill with that outcome."""
         if monotonic() >= self._due:
-            self._due, self._known = monotonic() + READ_INTERVAL_SECONDS, read_drills(self._folder)
+            due = monotonic() + READ_INTERVAL_SECONDS
+            self._known = read_drills(self._folder)
+            self._due = due
         return self._known
 
     def newest(self, reports: Iterable[Mapping[str, Any]]) -> dict[str, float]:

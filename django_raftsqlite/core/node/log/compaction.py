@@ -128,7 +128,8 @@ class Compaction:
         limit = min(self.size, self.disk_limit)
         self._next = now + (CHECK_INTERVAL_SECONDS if limit == self.size else TIGHT_TICK_SECONDS)
         slack = SLACK_FACTOR if now - self._truncated_at < TRUNCATE_INTERVAL_SECONDS else 1.0
-        count, size = view.last_index - view.first_index, self.log.log_bytes
+        count = view.last_index - view.first_index
+        size = self.log.log_bytes
         if self.log.must_truncate and view.commit_index > view.first_index:
             self._busy = True
             self.worker.run(self.applier.sync, lambda result: self._synced(view.commit_index, result))
@@ -173,5 +174,6 @@ class Compaction:
                 )
             return
         self._problem = ""
-        self._truncated_at, self.synced = monotonic(), result
+        self._truncated_at = monotonic()
+        self.synced = result
         self.log.compact(min(index, result))

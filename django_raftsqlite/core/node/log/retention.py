@@ -53,7 +53,9 @@ class Maintenance(NodePart):
     archiver: Archiver | None
 
     def __post_init__(self) -> None:
-        config, driver, applier = self.config, self.driver, self.applier
+        config = self.config
+        driver = self.driver
+        applier = self.applier
         self._broken = False
         self.worker = worker = Worker(f"raftsqlite-maintenance {config.name.name}", driver)
         self.compaction = Compaction(

@@ -47,7 +47,8 @@ KEEP_SECONDS = 120.0
 """The time for which a copy is kept after the last request for a piece, so that a broken transfer can resume."""
 KEEP_TAKEN_SECONDS = 3.0
 """The time for which a copy is kept once all members that requested the copy have received all pieces."""
-RETRY_SECONDS, MAX_RETRY_SECONDS = 30.0, 3600.0
+RETRY_SECONDS = 30.0
+MAX_RETRY_SECONDS = 3600.0
 """The first and the longest delay in seconds before a new copy is made after a failed or unused copy.
 
 The delay doubles each time.
@@ -167,45 +168,19 @@ class SnapshotSource:
         now = monotonic()
         self._wanted = deque(want for want in self._wanted if want[0] in view.connected)
         self._serve()
-        wanting = reports if view.established else ()
-        wanted = {peer: index for peer in wanting if (index := reports[peer].get("wants")) is not None}
+        wanted = _requested_indexes(reports) if view.established else {}
         lacking = (view.behind | wanted.keys()) & view.connected if view.role == "leader" else frozenset()
         self._receivers = {peer: self._receivers.get(peer) or SnapshotReceiver(now) for peer in lacking}
-        # A member that requests an index which no copy can have yet must not delay the other members.
-        newest = self.applier.applied.index if self.applier.stuck is None else self.applier.state.at
-        due = [
-            peer
-            for peer in lacking
-            if now - self._receivers[peer].since >= OFFER_DELAY_SECONDS and wanted.get(peer, 0) <= newest
-        ]
-        copy = self._copy
+        due = self._due_members(wanted, now)
         least = max([view.first_index, *(wanted[peer] for peer in due if peer in wanted)])
-        if copy is not None:
-            copy.takers -= {
-                peer
-                for peer in (copy.takers & reports.keys()) - lacking
-                if (reports[peer].get("receiving") or {}).get("index") != copy.copied.index  # no longer receiving it
-            }
-            taken = copy.requested and not copy.takers and not lacking
-            of_no_use = bool(due) and copy.copied.index < least
-        if copy is not None and (of_no_use or now - copy.used > (KEEP_TAKEN_SECONDS if taken else KEEP_SECONDS)):
-            if not copy.requested:
-                self._later(now)
-            self.drop()
-            copy = None
-        if copy is None:
-            if due and self._making is None and now >= self._not_before and self.applier.applied.index >= least:
-                if self.applier.state.at >= least:
-                    self._begin(least, due, reports)
-                elif now - self._advanced >= OFFER_INTERVAL_SECONDS:
-                    self._advanced = now
-                    self.leader.expire_parts()  # any entry would do
-            return
-        for peer in due:
-            receiver = self._receivers[peer]
-            if now - receiver.offered >= OFFER_INTERVAL_SECONDS:
-                receiver.offered = now
-                self.driver.send(peer, self._offer(copy))
+        if (copy := self._copy) is not None:
+            self._forget_finished_takers(copy, reports)
+            if (due and copy.copied.index < least) or self._has_expired(copy, now):
+                self._retire(copy, now)
+        if self._copy is not None:
+            self._offer_to(due, self._copy, now)
+        elif due:
+            self._prepare_copy(least, due, reports, now)
 
     def on_want(self, peer: str, message: SnapshotRequest) -> None:
         """Handle a member's request for a piece of the copy."""
@@ -213,11 +188,14 @@ class SnapshotSource:
         if copy is None or message["id"] != copy.id:
             self.driver.send(peer, SnapshotGone(type="node.snapshot_gone", id=message["id"]))
             return
-        offset, length = int(message["offset"]), int(message["length"])
+        offset = int(message["offset"])
+        length = int(message["length"])
         if not (0 <= offset < copy.copied.size and 0 < length <= LARGEST_PART):
             raise ValueError("the requested offset or length is out of range")
         copy.takers.add(peer)
-        copy.used, copy.requested, self._retry = monotonic(), True, RETRY_SECONDS
+        copy.used = monotonic()
+        copy.requested = True
+        self._retry = RETRY_SECONDS
         self._wanted.append((peer, offset, length))
         self._serve()
 
@@ -232,6 +210,51 @@ class SnapshotSource:
             self.worker.run(lambda: os.close(copy.descriptor), lambda _: None)
 
     # Helpers ----------------------------------------------------------------------------------------------
+
+    def _due_members(self, wanted: Mapping[str, int], now: float) -> list[str]:
+        """Return the members that have waited long enough for a copy. ``wanted`` has the indexes they request."""
+        # A member that requests an index which no copy can have yet must not delay the other members.
+        newest = self.applier.applied.index if self.applier.stuck is None else self.applier.state.at
+        return [
+            peer
+            for peer, receiver in self._receivers.items()
+            if now - receiver.since >= OFFER_DELAY_SECONDS and wanted.get(peer, 0) <= newest
+        ]
+
+    def _forget_finished_takers(self, copy: Copy, reports: Mapping[str, MemberReport]) -> None:
+        """Forget the takers that neither need a copy nor report that they are still receiving this one."""
+        copy.takers -= {
+            peer
+            for peer in (copy.takers & reports.keys()) - self._receivers.keys()
+            if (reports[peer].get("receiving") or {}).get("index") != copy.copied.index
+        }
+
+    def _has_expired(self, copy: Copy, now: float) -> bool:
+        taken = copy.requested and not copy.takers and not self._receivers
+        return now - copy.used > (KEEP_TAKEN_SECONDS if taken else KEEP_SECONDS)
+
+    def _retire(self, copy: Copy, now: float) -> None:
+        """Discard the copy. If nobody requested it, delay the next one."""
+        if not copy.requested:
+            self._later(now)
+        self.drop()
+
+    def _offer_to(self, due: Iterable[str], copy: Copy, now: float) -> None:
+        for peer in due:
+            receiver = self._receivers[peer]
+            if now - receiver.offered >= OFFER_INTERVAL_SECONDS:
+                receiver.offered = now
+                self.driver.send(peer, self._offer(copy))
+
+    def _prepare_copy(self, least: int, due: Iterable[str], reports: Mapping[str, MemberReport], now: float) -> None:
+        """Start making a copy at the log index ``least`` or later, or first advance the file's index that far."""
+        if self._making is not None or now < self._not_before or self.applier.applied.index < least:
+            return
+        if self.applier.state.at >= least:
+            self._begin(least, due, reports)
+        elif now - self._advanced >= OFFER_INTERVAL_SECONDS:
+            self._advanced = now
+            self.leader.expire_parts()  # any entry would do
 
     def _begin(self, least: int, due: Iterable[str], reports: Mapping[str, MemberReport]) -> None:
         """Start making a copy for the members ``due``, which need a snapshot at the log index ``least`` or later.
@@ -258,7 +281,9 @@ class SnapshotSource:
             self._making = None
             now = monotonic()
             if isinstance(result, Copy):
-                result.used, self._copy, self.problem = now, result, None
+                result.used = now
+                self._copy = result
+                self.problem = None
                 copied = result.copied
                 logger.info(
                     "copied the database at log index %d for members that need entries no longer in the log "
@@ -319,6 +344,11 @@ class SnapshotSource:
                     receiver.sent_up_to = max(receiver.sent_up_to, offset + len(data))
 
         self.worker.run(lambda: os.pread(copy.descriptor, length, offset), done)
+
+
+def _requested_indexes(reports: Mapping[str, MemberReport]) -> dict[str, int]:
+    """Map each member that requests a copy to the log index which the copy must include."""
+    return {peer: index for peer, report in reports.items() if (index := report.get("wants")) is not None}
 
 
 def digest_of(descriptor: int, go_on: Callable[[], object]) -> bytes:

@@ -129,7 +129,8 @@ class SnapshotTarget:
 
     def on_offer(self, peer: str, message: SnapshotOffer, view: RaftView) -> None:
         """Handle the leader's offer of a copy, and start a transfer if this node can use the copy."""
-        index, transfer = int(message["index"]), self._transfer
+        index = int(message["index"])
+        transfer = self._transfer
         members = bytes(message["members"])
         if peer != view.leader or index < self.maintenance.useful_from or not members:
             return
@@ -149,7 +150,8 @@ class SnapshotTarget:
             )
             self.host.distrust(str(self.problem))
             return
-        id_, size = bytes(message["id"]), int(message["size"])
+        id_ = bytes(message["id"])
+        size = int(message["size"])
         path = self.folder / f"snapshot-{index}-{id_.hex()[:32]}.part"
         self._transfer = transfer = Transfer(id_, index, int(message["term"]), size, peer, members, path, monotonic())
         self._open(transfer)
@@ -159,7 +161,8 @@ class SnapshotTarget:
         transfer = self._transfer
         if transfer is None or transfer.phase != "receiving" or message["id"] != transfer.id:
             return
-        offset, data = message["offset"], bytes(message["data"])
+        offset = message["offset"]
+        data = bytes(message["data"])
         if peer != transfer.source or offset != transfer.received or not data:
             return  # a duplicate, or requested in an earlier session
         if offset + len(data) > transfer.size:
@@ -227,7 +230,9 @@ class SnapshotTarget:
                 return
             transfer.descriptor, there = result
             transfer.received = transfer.written = transfer.requested = transfer.synced = there
-            transfer.phase, transfer.heard, self.problem = "receiving", monotonic(), None
+            transfer.heard = monotonic()
+            transfer.phase = "receiving"
+            self.problem = None
             logger.info(
                 "receiving a copy of the database at log index %d from %s (%.1f MiB, %.1f MiB already received)",
                 transfer.index,

@@ -61,7 +61,8 @@ class SuspectComparison:
         """Make, compare or discard the copy."""
         if monotonic() < self._next or not (self.result or self.file_health.suspect):
             return
-        address, members = self.config.address, view.members
+        address = self.config.address
+        members = view.members
         wants = {peer: report.get("wants") for peer, report in heard.items() if report.get("suspect")}
         wants[address] = (
             self.maintenance.useful_from if self.file_health.wants_copy() and self.driver.halted else None
@@ -73,21 +74,26 @@ class SuspectComparison:
                 self.maintenance.worker.run(partial(self._hash_at, int(index)), self._done)
         elif self.result[0] != index:
             self._done(None)
-        else:
-            results = {peer: report.get("compared") for peer, report in heard.items()} | {address: self.result}
-            votes = {member: each[1] for member, each in results.items() if each and each[0] == index}
-            if majority(votes, members.voters) == self.result[1]:
-                self._install(self.result[0])
+        elif self._majority_agrees(self.result, view, heard):
+            self._install(self.result[0])
+
+    def _majority_agrees(self, result: tuple[int, bytes], view: RaftView, heard: Mapping[str, MemberReport]) -> bool:
+        index, digest = result
+        results = {peer: report.get("compared") for peer, report in heard.items()} | {self.config.address: result}
+        votes = {member: each[1] for member, each in results.items() if each and each[0] == index}
+        return majority(votes, view.members.voters) == digest
 
     def _install(self, index: int) -> None:
         logger.warning("node %s: all members are suspect, and a majority has its content", self.config.address)
-        driver, self._next = self.driver, inf
+        driver = self.driver
+        self._next = inf
         driver.note_unlogged(index)  # the same edit may have been made everywhere
         members = driver.members_at(index) + driver.terms_at(index)
         self.maintenance.install(self._copy, index, driver.entries(index, index, 0)[0][1], members, self._done)
 
     def _done(self, result: tuple[int, bytes] | Exception | None) -> None:
-        self._next, self.result = 0.0, result if isinstance(result, tuple) else None
+        self.result = result if isinstance(result, tuple) else None
+        self._next = 0.0
         if self.result is None:
             self.maintenance.worker.run(self._discard, lambda _: None)
         if isinstance(result, Exception) and not isinstance(result, Stopped):
@@ -99,14 +105,18 @@ class SuspectComparison:
             path.unlink()
 
     def _hash_at(self, index: int) -> tuple[int, bytes]:
-        config, raft, go_on, trusted = self.config, self.driver, self._go_on, self.file_health.mark.digest
+        config = self.config
+        raft = self.driver
+        go_on = self._go_on
+        trusted = self.file_health.mark.digest
         if call_and_wait(self.applier.call, self.applier.guard.is_overwritten, go_on):  # so ignore the WAL
             need_space(config.folder, config.name.stat().st_size)
             shutil.copy(config.name, self._copy)
         else:
             copy_database(config.name, self._copy, config.mode, go_on)
         with closing(StateMachine(self._copy, config.registrars, mode=config.mode, durable=False)) as machine:
-            following, passed = machine.applied_index + 1, trusted in (None, machine.digest.hex())
+            following = machine.applied_index + 1
+            passed = trusted in (None, machine.digest.hex())
             while entries := call_and_wait(raft.call, partial(raft.entries, following, index, ENTRY_BYTES), go_on):
                 for at, term, payload in entries:
                     verdict = self.applier.verdicts.get(at)
@@ -114,7 +124,8 @@ class SuspectComparison:
                         raise NodeFault(f"the log cannot supply entry {following}")
                     aborts = aborts_in((each.index, each.payload) for each in verdict.carried) if verdict else None
                     machine.apply(at, term, payload or encode_entry(Entry(machine.state.time, ())), aborts=aborts)
-                    following, passed = at + 1, passed or trusted == machine.digest.hex()
+                    following = at + 1
+                    passed = passed or trusted == machine.digest.hex()
             content = hash_content(machine.file.connection, go_on)
             if content.problem or content.at != index or not passed or not machine.file.empty_wal(lambda: False):
                 raise NodeFault(content.problem or "it is not a state of this cluster's log")

@@ -93,7 +93,8 @@ class Visibility(NodePart):
 
     def may_pass(self, index: float) -> bool:
         """Return whether all members can be asked, and none has reported that it applied the entry ``index``."""
-        view, reports = self.host.view, self.member_reports.latest
+        view = self.host.view
+        reports = self.member_reports.latest
         return all(
             peer in view.connected and reports.get(peer, {}).get("applied", 0) < index
             for peer in view.members.by_address.keys() - {self.driver.config.address}
@@ -135,9 +136,12 @@ class Visibility(NodePart):
 
     def on_message(self, peer: str, message: VisibleRequest | VisibleAnswer) -> None:
         """Handle a request for the visible index, or an answer. Raises KeyError or TypeError if it is malformed."""
-        driver, current = self.driver, self._round
+        driver = self.driver
+        current = self._round
         if message["type"] == "node.visible_wanted":
-            number, members, own = message["number"], driver.view.members.index, self._own_index()
+            number = message["number"]
+            members = driver.view.members.index
+            own = self._own_index()
             driver.send(
                 peer,
                 VisibleAnswer(
@@ -153,7 +157,8 @@ class Visibility(NodePart):
 
     def _finish_if_complete(self, current: _Round) -> None:
         if not current.awaited:
-            self._round, self._result = None, (self._number, current.highest)
+            self._round = None
+            self._result = (self._number, current.highest)
             self._applied.recheck()
             if current.next_wanted:
                 self._ask()

@@ -19,7 +19,8 @@ def find_cycles(blockers: Mapping[Holder, Sequence[Holder]]) -> Iterator[list[Ho
         return blockers.get(holder) or threads.get(_thread(holder)) or ()
 
     def cycle_of(victim: Holder) -> list[Holder]:
-        paths, visited = [[victim]], {victim}
+        paths = [[victim]]
+        visited = {victim}
         for path in paths:
             for holder in awaited(path[-1]):
                 if holder is victim:

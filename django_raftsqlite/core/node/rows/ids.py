@@ -15,7 +15,8 @@ class IdCounters(dict[str, int]):
 
     def advance(self, holder: Holder, table: str, next_id: int) -> None:
         """Record that a holder has ids below this one."""
-        holder.ids[table], self[table] = next_id, max(next_id, self.get(table, 0))
+        holder.ids[table] = next_id
+        self[table] = max(next_id, self.get(table, 0))
 
     def take(self, locks: Iterable[RowLock]) -> dict[str, int]:
         """Forget the counters that a write with these locks could use, and return the highest id of each."""

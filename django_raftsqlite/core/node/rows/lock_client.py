@@ -58,7 +58,8 @@ class LockClient:
 
     def request(self, pending: PendingCall) -> None:
         """Send a request to the leader."""
-        call, name = pending.call, pending.call.owner.name
+        call = pending.call
+        name = pending.call.owner.name
         if call.action is Action.RELEASE:
             self._close(name, RELEASED)
         elif lost := self.lost(name):
@@ -86,7 +87,8 @@ class LockClient:
 
     def _hear(self, owner: Owner) -> None:
         if (known := self.owners.get(owner.name)) is not None:
-            known.owner, known.heard = owner, monotonic()
+            known.heard = monotonic()
+            known.owner = owner
         elif owner.name not in self.over:
             self.owners[owner.name] = OpenOwner(owner, monotonic())
 
@@ -95,7 +97,8 @@ class LockClient:
         self.owners.pop(name, None)
 
     def on_answer(self, _peer: str, message: RowsAnswer) -> None:
-        name, answer = str(message["owner"]), LockAnswer.decode(message["answer"])
+        name = str(message["owner"])
+        answer = LockAnswer.decode(message["answer"])
         if answer.term not in {0, self.term}:
             return  # the sender no longer leads, and the request has gone to the new leader
         self.has_locks = not answer.is_idle
@@ -119,7 +122,8 @@ class LockClient:
 
     def on_leader(self, term: int) -> Resent:
         """Resend the requests to a new or reconnected leader. Return what it must know about this node's owners."""
-        self.term, self.has_locks = term, self.has_locks or bool(self.owners)
+        self.has_locks = self.has_locks or bool(self.owners)
+        self.term = term
         self._end_polls()
         for pending in list(self._pending.values()):
             pending.notice = None

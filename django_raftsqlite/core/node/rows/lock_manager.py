@@ -99,8 +99,14 @@ class LockManager:
         wanted_table = holder in self.queues.table_waits
         if holder.call is not None:  # the owner has given that request up
             self.queues.remove(holder)
-        holder.owner, holder.number, holder.call, holder.state = call.owner, call.number, call, ACTIVE
-        holder.position, holder.active, holder.has_waited, holder.has_asked = 0, self.now, False, True
+        holder.owner = call.owner
+        holder.number = call.number
+        holder.call = call
+        holder.state = ACTIVE
+        holder.position = 0
+        holder.active = self.now
+        holder.has_waited = False
+        holder.has_asked = True
         if call.lease and call.locks:
             holder.began = LONG_AGO
         for lock in call.reduced:
@@ -127,16 +133,7 @@ class LockManager:
         asks_for_more = holder.position < len(call.locks) or bool(call.ids)
         may_lock = self._is_open or call.lease == self._lease
         if call.action is Action.LIST:
-            if not self._knows_all or (call.lease == self._lease and self.counters):  # those must be stored first
-                self._wait(holder, None, self.queues.deferred)
-            else:
-                awaited = (RowLock(*row, LOCKED) for row in self.queues.rows)
-                locks = [*self.table.list_others(holder), *awaited]
-                locks += [each.wanted for each in self.queues.table_waits if each.wanted and call.is_new]
-                if not holder.held:  # it need not release anything, and its earlier grants now count as others'
-                    del self._holders[holder.owner.name]
-                    holder.grants = 0
-                self._grant(holder, [SEQUENCES], locks=locks)
+            self._list_locks(holder, call)
         elif self.queues.table_waits and (ahead := self.queues.ahead_of(holder)):
             if call.action is Action.NOWAIT:
                 self._answer(holder, Reply.LOCKED, text=str(ahead[0]))
@@ -151,6 +148,19 @@ class LockManager:
         else:
             self._lock_in_order(holder, call)
 
+    def _list_locks(self, holder: Holder, call: LockCall) -> None:
+        """Answer with the locks that others hold or await, as soon as all of them are known."""
+        if not self._knows_all or (call.lease == self._lease and self.counters):  # those must be stored first
+            self._wait(holder, None, self.queues.deferred)
+            return
+        awaited = (RowLock(*row, LOCKED) for row in self.queues.rows)
+        locks = [*self.table.list_others(holder), *awaited]
+        locks += [each.wanted for each in self.queues.table_waits if each.wanted and call.is_new]
+        if not holder.held:  # it need not release anything, and its earlier grants now count as others'
+            del self._holders[holder.owner.name]
+            holder.grants = 0
+        self._grant(holder, [SEQUENCES], locks=locks)
+
     def _lock_in_order(self, holder: Holder, call: LockCall) -> None:
         for lock in islice(call.locks, holder.position, None):
             if self._first_obstacle(holder, [lock]):
@@ -163,7 +173,8 @@ class LockManager:
                 return
             self._add(holder, lock)
             holder.position += 1
-        granted, first = [*call.locks], 0
+        granted = [*call.locks]
+        first = 0
         for table, lowest, size in call.ids:
             first = max(lowest, self.counters.get(table, 0))
             rows = [RowLock(table, key, LOCKED | CHANGED) for key in range(first, first + size)]
@@ -180,7 +191,9 @@ class LockManager:
         self._grant(holder, granted, first_id=first)
 
     def _skip_locked(self, holder: Holder, call: LockCall) -> None:
-        locks, granted, obstacles = iter(call.locks), list[RowLock](), list[RowLock]()
+        locks = iter(call.locks)
+        granted = list[RowLock]()
+        obstacles = list[RowLock]()
         for number, size in enumerate(call.groups):
             if number - len(obstacles) == call.limit:
                 break
@@ -211,7 +224,8 @@ class LockManager:
             self.table.add(holder, lock, counted=counted)
 
     def _grant(self, holder: Holder, granted: Collection[RowLock], **fields: Any) -> None:
-        holder.granted_at, holder.active = self.last_index, self.now
+        holder.granted_at = self.last_index
+        holder.active = self.now
         self._answer(
             holder,
             Reply.GRANTED,
@@ -224,7 +238,8 @@ class LockManager:
     def _answer(self, holder: Holder, reply: Reply, **fields: Any) -> None:
         if holder.wanted or self.queues.deferred:
             self.queues.remove(holder)
-        holder.call, holder.answer = None, self._send(holder, reply, holder.number, **fields)
+        holder.answer = self._send(holder, reply, holder.number, **fields)
+        holder.call = None
 
     def _send(self, holder: Holder, reply: Reply, number: int, **fields: Any) -> LockAnswer:
         answer = LockAnswer(reply, number, self.term, **fields)
@@ -259,7 +274,8 @@ class LockManager:
         for row in rows:
             writer: Holder | None = None
             for waiter in sorted(queues.rows.get(row, ()), key=_takes_a_lock):  # a probe need not wait for the others
-                lock, call = waiter.wanted, waiter.call
+                lock = waiter.wanted
+                call = waiter.call
                 assert lock is not None and call is not None
                 if (writer and lock.mode & LOCKED) or self.table.blockers(lock, waiter):
                     continue
@@ -282,7 +298,9 @@ class LockManager:
             if is_open and self.queues.deferred:
                 self._catching_up = list(self.queues.deferred)
                 self._catches_up_until = self.now + min(self.now - self._catching_up[0].active, CATCH_UP_SECONDS)
-            self._lease, self._is_open, self._knows_all = lease, is_open, knows_all
+            self._lease = lease
+            self._is_open = is_open
+            self._knows_all = knows_all
             self._resume()
 
     def _resume(self) -> None:
@@ -322,7 +340,9 @@ class LockManager:
         """Note that a write was refused, so that no copy of it frees the locks with which its owner goes on."""
         if (holder := self._holders.get(access.owner)) is not None and access.number > holder.number:
             self.queues.remove(holder)
-            holder.number, holder.call, holder.answer = access.number, None, None
+            holder.number = access.number
+            holder.call = None
+            holder.answer = None
 
     def enter(self, access: Access) -> None:
         """Note that a write is in the entry at ``last_index``, and free its owner's locks."""
@@ -423,13 +443,17 @@ class LockManager:
                 why = f"deadlock detected: {cycle[0]} waits for {waits}, which waits for transaction {cycle[0].id}"
                 self.revoke(cycle[0].owner.name, why)
 
+    def _blockers_of(self, waiters: list[Holder]) -> dict[Holder, list[Holder]]:
+        """Map each blocked waiter to the holders that it waits for, except those that are already revoked."""
+        graph = {one: [each for each in self.queues.blockers(one) if each.state is not REVOKED] for one in waiters}
+        return {waiter: blockers for waiter, blockers in graph.items() if blockers}
+
     def _find_deadlock(self) -> list[Holder]:
         waiters = [holder for holder in self._holders.values() if holder.wanted]
         due = {holder for holder in waiters if self.now - holder.active >= DEADLOCK_SECONDS}
         if not due and not any(holder.retained for holder in waiters):
             return []
-        graph = {one: [each for each in self.queues.blockers(one) if each.state is not REVOKED] for one in waiters}
-        cycles = find_cycles({waiter: blockers for waiter, blockers in graph.items() if blockers})
+        cycles = find_cycles(self._blockers_of(waiters))
         return next((cycle for cycle in cycles if cycle[0] in due or any(each.retained for each in cycle)), [])
 
     def waits(self) -> Iterator[Wait]:
@@ -456,7 +480,8 @@ class LockManager:
             for table, next_id, _ in call.ids:
                 self.counters.advance(holder, table, next_id)
             if call.action is Action.CONFIRM:
-                holder.state, holder.began = ACTIVE, LONG_AGO
+                holder.state = ACTIVE
+                holder.began = LONG_AGO
                 self._drop_hint(call.owner.name)
         self._send(holder, Reply.GRANTED, call.number)
 

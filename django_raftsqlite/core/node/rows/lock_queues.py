@@ -41,7 +41,9 @@ class LockQueues:
             return False
         self.remove(holder)
         queue[holder] = None
-        holder.wanted, holder.active, holder.place = wanted, now, next(self._places)
+        holder.wanted = wanted
+        holder.active = now
+        holder.place = next(self._places)
         return True
 
     def add_for(self, holder: Holder, lock: RowLock, now: float) -> bool:
@@ -88,7 +90,8 @@ class LockQueues:
             if holder.call is not None and holder.call.action is Action.WAIT_WITH_BACKOFF:
                 blockers = self.blockers(holder)
                 if wait.outlasting:
-                    wait.began, wait.outlasting = now, [each for each in wait.outlasting if each in blockers]
+                    wait.began = now
+                    wait.outlasting = [each for each in wait.outlasting if each in blockers]
                 elif blockers and now >= wait.began + wait.seconds:
                     wait.outlasting = blockers
                     wait.seconds *= 1 if any(each.owner.is_job for each in blockers) else BACKOFF_FACTOR

@@ -106,7 +106,9 @@ class LockTable:
 
     def blockers(self, lock: RowLock, asker: Holder | None) -> list[Holder]:
         """Return the others whose locks exclude a request."""
-        name, key, excluded = lock.table, lock.key, conflicts(lock.mode)
+        name = lock.table
+        key = lock.key
+        excluded = conflicts(lock.mode)
         if not name:
             found = list(self.holders)
         elif (table := self._tables.get(name)) is None:
@@ -123,7 +125,8 @@ class LockTable:
     def add(self, holder: Holder, lock: RowLock, *, counted: bool = True) -> None:
         """Give a lock to a holder, in addition to the mode that it has."""
         name, key, mode = lock
-        table, keys = self._table(name), holder.held.setdefault(name, {})
+        table = self._table(name)
+        keys = holder.held.setdefault(name, {})
         if key == WHOLE or len(keys) >= INDEXED_KEYS:
             table.unindexed[holder] = None
         elif key not in keys:
@@ -184,16 +187,20 @@ class LockTable:
         entries[key] = entry or entries.get(key, 0)
         table.newest = entry or table.newest
         if len(table.writes) + len(table.references) > REMEMBERED_KEYS:
-            table.writes, table.references, table.has_forgotten = {WHOLE: table.newest}, {}, True
+            table.writes = {WHOLE: table.newest}
+            table.references = {}
+            table.has_forgotten = True
 
     def floor(self, lock: RowLock) -> int:
         """Return the floor of a lock."""
-        floor, table = self._everything.newest or self._first, self._tables.get(lock.table)
+        floor = self._everything.newest or self._first
+        table = self._tables.get(lock.table)
         if table is None:
             return floor
         if lock.key == WHOLE:
             return max(floor, table.newest)
-        writes, references = table.writes, table.references
+        writes = table.writes
+        references = table.references
         floor = max(floor, writes.get(lock.key, 0), writes.get(WHOLE, 0))
         return max(floor, references.get(lock.key, 0), references.get(WHOLE, 0)) if lock.mode & KEY else floor
 
@@ -203,7 +210,8 @@ class LockTable:
 
     def was_used(self, lock: RowLock, *, is_hinted: bool) -> bool:
         """Return whether anybody may have had a lock in this term. A hint has kept out those who take no locks."""
-        table, keys = self._table(lock.table), [lock.key] if is_hinted else [lock.key, WHOLE]
+        table = self._table(lock.table)
+        keys = [lock.key] if is_hinted else [lock.key, WHOLE]
         entries = [table.writes, table.references] if lock.mode & KEY else [table.writes]
         has_entry = any(entries) if lock.key == WHOLE else any(key in each for key in keys for each in entries)
         return has_entry or table.has_forgotten or (not is_hinted and bool(self._everything.writes))

@@ -38,7 +38,9 @@ class Renewals:
                 thread = threading.Thread(target=self._run, name="raftsqlite-row-locks", daemon=True)
                 start_thread(thread)
                 self._thread = thread
-            self._owners[name], self._added = owner, monotonic()
+            now = monotonic()
+            self._owners[name] = owner
+            self._added = now
 
     def forget(self, name: str) -> None:
         """Stop renewing an owner's locks, if it has any."""

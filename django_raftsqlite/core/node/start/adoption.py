@@ -84,12 +84,15 @@ def adopt(config: NodeConfig, note: FileNote, machine: StateMachine, aside: Path
         for path in paths:
             files.sync(Path(shutil.copy(path, aside)))
     with open_log(config) as log:
-        index, term = machine.applied_index, machine.state.applied_term
-        foreign, kept = False, ""
+        index = machine.applied_index
+        term = machine.state.applied_term
+        foreign = False
+        kept = ""
         if replaced:
             kept = f". It lacks {_count_writes(log, index, term)} of this node's writes. The former log and any "
             kept += f"-wal file are kept in {aside}: delete that directory once you are sure"
-            index, term = log.last_index, log.term_at(log.last_index) or 0
+            index = log.last_index
+            term = log.term_at(log.last_index) or 0
             foreign = machine.database is not None and machine.database.hex() != last_backed_up(config.folder)
         machine.replacer.adopt(index, term, foreign=foreign, replaced=replaced)
         note_unlogged(log, index)
@@ -142,7 +145,8 @@ def accept(config: NodeConfig, note: FileNote, machine: StateMachine) -> None:
 
 def how_to_load(config: NodeConfig) -> str:
     """Return the instructions for loading a database file that came without a log."""
-    folder, name = config.name.parent, config.name.name
+    folder = config.name.parent
+    name = config.name.name
     return (
         f"To continue with this file's content, run `mkdir aside && mv {shlex.quote(name)}* aside` in {folder}, "
         f"then `manage.py raft load {shlex.quote(str(folder / 'aside' / name))}`"

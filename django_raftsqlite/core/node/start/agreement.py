@@ -129,7 +129,8 @@ def _of_cluster_names(here: Hello, there: Hello) -> Iterator[Mismatch]:
     The name keeps a node with copied settings out of the original cluster. An existing member may lack the name,
     because operators add the name to the settings node by node. A new node must have the name.
     """
-    ours, theirs = here.facts.get(_CLUSTER_NAME), there.facts.get(_CLUSTER_NAME)
+    ours = here.facts.get(_CLUSTER_NAME)
+    theirs = there.facts.get(_CLUSTER_NAME)
     nameless = there if ours else here
     if ours != theirs and ((ours and theirs) or nameless.fresh):
         names = " and ".join(f"{_on(side, side.facts.get(_CLUSTER_NAME, ''))}" for side in (there, here))
@@ -152,7 +153,8 @@ def _of_sqlite(here: Hello, there: Hello) -> Iterator[Mismatch]:
 def _of_extensions(here: Hello, there: Hello) -> Iterator[Mismatch]:
     """Yield the differences in SQLite extensions. Order counts, since a later one may override an earlier one."""
     for name in (EXTENSIONS, READ_EXTENSIONS):
-        ours, theirs = here.facts.get(name, "").split(), there.facts.get(name, "").split()
+        ours = here.facts.get(name, "").split()
+        theirs = there.facts.get(name, "").split()
         if ours != theirs:
             only_here, only_there = (
                 " ".join([word for word in words if word not in others] if set(words) != set(others) else words)
@@ -181,7 +183,8 @@ def _of_mathematics(here: Hello, there: Hello) -> Iterator[Mismatch]:
 
 
 def _of_local_time(here: Hello, there: Hello) -> Iterator[Mismatch]:
-    ours, theirs = here.facts.get("local time"), there.facts.get("local time")
+    ours = here.facts.get("local time")
+    theirs = there.facts.get("local time")
     if ours is None or theirs is None or ours == theirs:
         return
     zones = [side.facts.get("tz", "unknown") for side in (there, here)]
@@ -194,10 +197,12 @@ def _of_local_time(here: Hello, there: Hello) -> Iterator[Mismatch]:
 
 
 def _of_stemmers(here: Hello, there: Hello) -> Iterator[Mismatch]:
-    ours, theirs = here.facts.get(STEMMER), there.facts.get(STEMMER)
+    ours = here.facts.get(STEMMER)
+    theirs = there.facts.get(STEMMER)
     if ours is None or theirs is None or ours == theirs:
         return
-    same, what = "install the same snowballstemmer on both", f"{_on(there, theirs)}, {_on(here, ours)}"
+    same = "install the same snowballstemmer on both"
+    what = f"{_on(there, theirs)}, {_on(here, ours)}"
     if STEMMER in _used(here, there):
         yield Mismatch(f"{same}: the cluster stores its stems, and it is {what}", fatal=True)
     else:

@@ -166,7 +166,8 @@ class ClockFile(NodePart):
 
     def learn(self, tick: Tick) -> None:
         """Take the log time from the members' reports, if it is not known yet and they suffice."""
-        clock, (view, reports) = self._log_time, tick
+        clock = self._log_time
+        view, reports = tick
         if clock.known:
             return
         times = [each.get("log_time") for each in reports.values() if "log_time_estimate" not in each]
@@ -198,7 +199,9 @@ class ClockFile(NodePart):
         """Rewrite the file if the log time is close to the stored upper bound, or has jumped forward."""
         self.learn(tick)
         self._count_downtime_late()
-        now, moment, written = self._log_time.now(), uptime(), self._written
+        now = self._log_time.now()
+        moment = uptime()
+        written = self._written
         if self._writing or not self._log_time.known:
             return
         if (

@@ -29,7 +29,8 @@ _OUR_REGISTRAR = "django_raftsqlite.configuration.sql.register_django_functions"
 Members compare the name, so it must not change even if the function moves. It is not used as an import path.
 """
 
-EXTENSIONS, READ_EXTENSIONS = "extensions", "extensions for reads"
+EXTENSIONS = "extensions"
+READ_EXTENSIONS = "extensions for reads"
 """The handshake keys that list the SQLite extensions that writes may use, and those for reads only.
 
 A node without such extensions omits the key.

@@ -37,7 +37,8 @@ class Roster:
 
 def write(config: NodeConfig, members: Members, member_id: bytes) -> None:
     """Store the members. The file is only a hint, so the write is not synced, and a failure is only logged."""
-    path, before = config.folder / NAME, read(config.folder) or Roster({})
+    path = config.folder / NAME
+    before = read(config.folder) or Roster({})
     is_sole_voter = [member.id for member in members if member.address in members.voters] == [member_id]
     content = {
         "index": members.index,

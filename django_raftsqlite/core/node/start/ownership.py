@@ -54,7 +54,8 @@ def find_closed(name: Path) -> tuple[str, str] | None:
     way = find_inaccessible_folder(name)
     if way is not None:
         return way
-    parent, folder = name.parent, name.with_name(f"{name.name}.raft")
+    parent = name.parent
+    folder = name.with_name(f"{name.name}.raft")
     beside = [name, name.with_name(f"{name.name}-wal"), name.with_name(f"{name.name}-shm"), folder]
     beside = [path for path in beside if path.exists()]
     files = list(beside)
@@ -67,7 +68,8 @@ def find_closed(name: Path) -> tuple[str, str] | None:
         return None
     if os.statvfs(closed[0]).f_flag & os.ST_RDONLY:
         return f"{closed[0]} is on a file system that is mounted read-only.", "Mount it read-write."
-    owner, user = _name(closed[0].stat().st_uid), _name(os.geteuid())
+    owner = _name(closed[0].stat().st_uid)
+    user = _name(os.geteuid())
     login = user.removeprefix("uid ")
     commands = [shlex.join(("chown", login, str(parent)))] if parent in closed else []
     if closed != [parent]:

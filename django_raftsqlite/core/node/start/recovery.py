@@ -37,7 +37,8 @@ from .adoption import open_log
 from .lock import FolderLock
 from .startup import open_machine, raft_config
 
-READ_BYTES, READ_ENTRIES = 1024 * 1024, 1024
+READ_BYTES = 1024 * 1024
+READ_ENTRIES = 1024
 """The maximum bytes and entries that are read from the log at a time."""
 FAILS = """\
 This request will count as FAILED: it has no effect, and its caller gets that error if it is still waiting. Another
@@ -117,7 +118,8 @@ def plan_recovery(
                     "and stop it again; otherwise recover on another node"
                 )
             _refuse_if(FileNote(config).changed)
-            known, last = log.members, log.last_index
+            known = log.members
+            last = log.last_index
             stuck = _stuck_request(config.folder, log, state.applied_index)
             done = decided(log, state.applied_index)
             later = _later_writes(log, stuck, state) if fail_request and stuck and not done else None

@@ -88,7 +88,8 @@ def explain(
     - ``config`` and ``log`` are the node's.
     - ``detail`` is the address of the peer that dialled, or SQLite's error.
     """
-    name, aside = config.name, _free_name(config.name.parent)
+    name = config.name
+    aside = _free_name(config.name.parent)
     texts = _TEXTS | _OF_FOLLOWERS if isinstance(config.discovery, Follows) else _TEXTS
     return texts[obstacle].format(
         name=name,

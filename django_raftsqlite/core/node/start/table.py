@@ -152,13 +152,16 @@ class Row(NamedTuple):
         return log in self.logs and file in self.files and settings in self.settings and peers in self.peers
 
 
-_ANY_FILE, _ANY_SETTINGS, _SILENT = tuple(File), tuple(Settings), (Caller.SILENT,)
+_ANY_FILE = tuple(File)
+_ANY_SETTINGS = tuple(Settings)
+_SILENT = (Caller.SILENT,)
 _NO_OTHERS = (Settings.STANDALONE, Settings.SOLE)
 _OTHERS = tuple(each for each in Settings if each not in _NO_OTHERS)
 _STAYS_ALONE = (*_NO_OTHERS, Settings.FOLLOWS_OWN)
 _GROWS = (Settings.FOUNDERS, Settings.FOLLOWS_FOUNDERS)
 _JOINS = (Settings.JOIN, Settings.FOLLOWS_OTHER)
-_NO_LOG, _SEVERAL = (Log.EMPTY, Log.LOST), (Log.GROWN, Log.MEMBER, Log.STOPPED)
+_NO_LOG = (Log.EMPTY, Log.LOST)
+_SEVERAL = (Log.GROWN, Log.MEMBER, Log.STOPPED)
 _INTACT = (File.KEPT, File.PLAIN)
 
 

@@ -47,7 +47,8 @@ class Delays(NodePart):
     def _blocking(self, view: RaftView, reports: Mapping[str, MemberReport]) -> Iterator[str | bytes]:
         """Yield those for whose write lock, rows or log entry another writer is waiting."""
         queue = self._lease_queue
-        write_lock, working = queue.holder, self._applier.working()
+        write_lock = queue.holder
+        working = self._applier.working()
         if write_lock is not None and write_lock.timer.ran and queue.wanted:
             yield write_lock.author.transaction
         yield from {wait.holder for wait in self._waits() if wait.holder}

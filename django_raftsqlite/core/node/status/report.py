@@ -171,7 +171,8 @@ class Report:
 
     def _write_lock(self) -> WriteLockReport:
         """Return what this node tells the others about its use of the write lock. A leader counts direct writes."""
-        queue, write_lock = self.lease_queue, self.lease_queue.holder
+        queue = self.lease_queue
+        write_lock = self.lease_queue.holder
         holder = ("", "") if write_lock is None else (write_lock.author.transaction, target_table(write_lock.what))
         return round(queue.utilization(), 3), len(queue) + self.leader.sequencer.count_writes(), *holder
 
@@ -251,7 +252,8 @@ class Report:
 
     def progress(self) -> MemberReport:
         """Return the report that this node sends to the other members twice a second."""
-        applied, state = self.applier.applied.index, self.applier.state  # the state is at least as new
+        applied = self.applier.applied.index
+        state = self.applier.state  # read second, so that it is at least as new
         return {
             "applied": applied,
             "version": state.base.version,
@@ -287,7 +289,8 @@ class Report:
         """
         if self.file_health.wants_copy() and self.driver.halted:
             return self.maintenance.useful_from
-        stuck, at_once = self.applier.stuck, self.applier.confirmation.needed
+        stuck = self.applier.stuck
+        at_once = self.applier.confirmation.needed
         if stuck is not None and (at_once or monotonic() - stuck.since > COPY_AFTER_SECONDS):
             return self.driver.installable_from
         return None

@@ -72,7 +72,8 @@ class CatchingUp:
 
 
 def _point(now: float, report: MemberReport, commit_index: int) -> Point | None:
-    entries, copy = max(commit_index - int(report["applied"]), 0), report.get("receiving")
+    entries = max(commit_index - int(report["applied"]), 0)
+    copy = report.get("receiving")
     if copy is not None:
         return Point(now, (copy["index"], copy["phase"]), int(copy["size"]) - int(copy["bytes"]), entries, copy)
     return Point(now, "log", entries, entries, None) if entries >= FAR else None
@@ -83,8 +84,10 @@ def _seconds_left(points: deque[Point]) -> float | None:
 
     Return None if there are too few samples or no progress, or while a received copy is being checked or installed.
     """
-    first, last = points[0], points[-1]
-    passed, done = last.at - first.at, first.left - last.left
+    first = points[0]
+    last = points[-1]
+    passed = last.at - first.at
+    done = first.left - last.left
     if passed < MIN_OBSERVED_SECONDS or done <= 0 or not last.left:
         return None
     return round(last.left * passed / done, 1)

@@ -99,7 +99,8 @@ class Measures:
         self._events = events
         self._address = config.address
         self._backup = LastBackup(config.folder)
-        self._release, self._release_read = installed_release(), monotonic()
+        self._release = installed_release()
+        self._release_read = monotonic()
         self._view: RaftView | None = None
         self._leader: str | None = None
         self._led: tuple[str, int] | None = None  # the latest known leader and term
@@ -115,7 +116,8 @@ class Measures:
         if view.role in {"candidate", "leader"} and (before is None or view.term != before.term):
             self.metrics.elections += 1
         if view.leader != self._leader:
-            self._leader, self._since = view.leader, monotonic()
+            self._since = monotonic()
+            self._leader = view.leader
         if view.leader is None or self._led == (view.leader, view.term):
             return
         previous, self._led = self._led, (view.leader, view.term)
@@ -155,7 +157,8 @@ class Measures:
         if before is None or not before.index:
             return
         for address in sorted(before.by_address.keys() | members.by_address.keys()):
-            was, now = before.get(address), members.get(address)
+            was = before.get(address)
+            now = members.get(address)
             if was is None or now is None or was.role is not now.role:
                 change = "added" if was is None else "removed" if now is None else _CHANGES[now.role]
                 logger.info(
@@ -175,7 +178,8 @@ class Measures:
     def progress(self) -> MemberReport:
         """Return the last backup and the software versions, for this node's report to the other members."""
         if monotonic() - self._release_read > RELEASE_CACHE_SECONDS:
-            self._release, self._release_read = installed_release(), monotonic()
+            self._release = installed_release()
+            self._release_read = monotonic()
         return {
             "backup": self._backup(),
             "release": self._release,

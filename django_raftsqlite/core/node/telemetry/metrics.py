@@ -85,7 +85,8 @@ class Utilization:
 
     def set(self, *, busy: bool) -> None:
         """Record whether the thing is in use from now on."""
-        now, since = monotonic(), self._busy_since
+        now = monotonic()
+        since = self._busy_since
         self._busy_since = now if busy else None
         if since is None:
             return
@@ -198,12 +199,14 @@ class Recent:
 
     def tick(self, version: int) -> None:
         """Add a point if one is due. The database's ``version`` grows by one with each commit in the cluster."""
-        now, seen = monotonic(), self._seen
+        now = monotonic()
+        seen = self._seen
         passed = now - self._began
         if seen is not None and passed < POINT_INTERVAL_SECONDS:
             return
         counts = list(self._commit.counts)
-        self._began, self._seen = now, (version, counts)
+        self._began = now
+        self._seen = (version, counts)
         if seen is None:  # the first tick only sets the baseline
             return
         before, counted = seen
