@@ -14,7 +14,7 @@ version = release = version_of("django-raftsqlite")
 
 extensions = ["myst_parser"]
 source_suffix = {".md": "markdown"}
-exclude_patterns = ["_build", "changelog-old.md"]  # the changelog's page includes it
+exclude_patterns = ["_build"]
 
 myst_heading_anchors = 3
 myst_enable_extensions = ["colon_fence"]
@@ -34,10 +34,7 @@ def add_directives(_app: Sphinx, name: str, source: list[str]) -> None:
     # Sphinx cannot link to a page outside of docs/, so such a link becomes the file's name.
     source[0] = re.sub(r"\[([^]]+)\]\((?:\.\./)+([\w/]+/README\.md)[^)]*\)", r"\1 (`\2`)", source[0])
     if name == "changelog":
-        source[0] = (
-            "```{include} ../CHANGELOG.md\n:relative-docs: docs/\n:end-before: '## Earlier releases'\n```\n"
-            "```{include} changelog-old.md\n:start-line: 3\n```\n"
-        )
+        source[0] = "```{include} ../CHANGELOG.md\n:relative-docs: docs/\n```\n"
     elif name == "index":
         introduction, *sections = source[0].split("\n## ")
         trees = []

@@ -29,7 +29,7 @@ __all__ = ["site"]
 
 
 @once
-def test_the_changelogs_recipe_lists_the_amounts_that_changed(site: Club, monkeypatch: Any, capsys: Any) -> None:
+def test_the_manuals_recipe_lists_the_amounts_that_changed(site: Club, monkeypatch: Any, capsys: Any) -> None:
     site.manage("migrate", "--run-syncdb")
     site.execute("INSERT INTO club_receipt (id, amount) VALUES (1, 0.665), (2, 0.675), (3, 5)")
     monkeypatch.chdir(site.folder)
@@ -39,10 +39,10 @@ def test_the_changelogs_recipe_lists_the_amounts_that_changed(site: Club, monkey
     site.step()
     site.manage("raft", "restore", "backup.sqlite3", "--into", "before.sqlite3")
     names = {"DATABASES": {"default": {}}, "Invoice": site.receipts.model}
-    exec(block("changelog-old.md", 'DATABASES["before"]'), names)
+    exec(block("upgrading.md", 'DATABASES["before"]'), names)
     with closing(ConnectionHandler(names["DATABASES"])["before"]) as before:
         monkeypatch.setattr(connections._connections, "before", before, raising=False)
-        exec(block("changelog-old.md", "amounts = ").replace('"tax"', '"amount"'), names)
+        exec(block("upgrading.md", "amounts = ").replace('"tax"', '"amount"'), names)
     assert capsys.readouterr().out == "1 0.66 0.67\n"
 
 

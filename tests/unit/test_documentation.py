@@ -60,7 +60,7 @@ READMES = [
 PAGES = [
     path.relative_to(ROOT).as_posix()
     for path in [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md")), *READMES]
-    if path.name not in {"CHANGELOG.md", "changelog-old.md", "changelog.md"}
+    if path.name not in {"CHANGELOG.md", "changelog.md"}
 ]
 OURS = ("benchmarks", "deploy", "django_raftsqlite", "docs", "testproject", "tests")
 OF_A_PROJECT = {"gunicorn.conf.py", "manage.py", "settings.py", "site1/settings.py", "urls.py"} | {
@@ -163,7 +163,7 @@ def anchors(path: Path) -> set[str]:
 
 def test_every_link_leads_to_a_file_and_a_heading_in_the_repository() -> None:
     broken = []
-    for page in [*PAGES, "CHANGELOG.md", "docs/changelog-old.md", "docs/changelog.md"]:
+    for page in [*PAGES, "CHANGELOG.md", "docs/changelog.md"]:
         for file, anchor in re.findall(r"\]\((?!https?:)([^)#]*)#?([^)]*)\)", prose(ROOT / page)):
             target = ((ROOT / page).parent / file).resolve() if file else ROOT / page
             if not target.exists() or (anchor and anchor not in anchors(target)):
@@ -348,7 +348,7 @@ def sidebar() -> list[tuple[str, list[tuple[str, str]]]]:
 
 def test_the_sidebar_has_every_page() -> None:
     shown = {page for _, pages in sidebar() for _, page in pages}
-    assert {path.stem for path in (ROOT / "docs").glob("*.md")} - shown == {"index", "changelog-old"}
+    assert {path.stem for path in (ROOT / "docs").glob("*.md")} - shown == {"index"}
 
 
 def texts(source: str) -> Iterator[str]:

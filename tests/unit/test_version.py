@@ -16,4 +16,4 @@ def test_the_package_and_its_metadata_have_one_version() -> None:
 def test_the_changelog_begins_with_this_version_and_with_what_a_user_must_know() -> None:
     lines = (Path(__file__).parents[2] / "CHANGELOG.md").read_text().splitlines()
     headings = [line for line in lines if line.startswith("##")]
-    assert headings[:4] == [f"## {__version__}", "### Upgrade steps", "### Check your data", "### Changes"]
+    assert headings[:3] == [f"## {__version__}", "### Upgrade steps", "### Changes"]
