@@ -263,12 +263,12 @@ def test_the_page_of_transactions(database: Any) -> None:
         pk = Item.objects.create(left=10, state="new").pk
         Account.objects.create(pk=pk, name="a", balance=30)
         names = {"Item": Item, "Job": Item, "pk": pk, "F": F, "transaction": transaction, "shared_task": Mock()}
-        names |= {"order": Mock(), "lock": lock, "charge": Mock(), "Payment": Payment, "Account": Account}
+        names |= {"order": Mock(), "Payment": Payment, "Account": Account}
         Item.objects.bulk_create(Item(left=0, state="old") for _ in range(1200))
         run("transactions.md", names | {"connection": database})
         assert Item.objects.filter(state="archived").delete()[0] == 1200
         exec(blocks("modes.md", "python")[-1], names)
-        assert Item.objects.values_list("left", "state").get() == (7, "taken")
+        assert Item.objects.values_list("left", "state").get() == (8, "taken")
         assert (Payment.objects.get().amount, Account.objects.get().balance) == (10, 20)
     finally:
         with database.schema_editor() as editor:

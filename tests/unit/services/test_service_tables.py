@@ -23,7 +23,7 @@ import json, sys, django
 from django.conf import settings
 folder, compatibility, used = sys.argv[1], sys.argv[2], sys.argv[3] == "services"
 services = dict(
-    CACHES={"default": {"BACKEND": "django_raftsqlite.cache.GroupCache", "LOCATION": "default"}},
+    CACHES={"default": {"BACKEND": "django_raftsqlite.cache.GroupCache", "LOCATION": "cache"}},
     STORAGES={"default": {"BACKEND": "django_raftsqlite.storage.GroupStorage", "OPTIONS": {"database": "files"}}},
     TASKS={"default": {"BACKEND": "django_tasks_db.DatabaseBackend"}},
 )
@@ -32,7 +32,7 @@ settings.configure(
     INSTALLED_APPS=["django_raftsqlite", *(["django_tasks_db"] if used else [])],
     DATABASES={
         alias: {"ENGINE": "django_raftsqlite", "NAME": f"{folder}/{alias}.sqlite3", "OPTIONS": options}
-        for alias, options in {"default": {"compatibility": compatibility}, "files": {}}.items()
+        for alias, options in {"default": {"compatibility": compatibility}, "files": {}, "cache": {}}.items()
     },
     **(services if used else {}),
 )
@@ -80,6 +80,7 @@ step("once", lambda: call_command("raft", "once", "job", "--every", "day", "--",
 jobs.nothing.enqueue()
 step("task", lambda: call_command("raft", "worker", "--batch"))
 call_command("raft", "backup", folder + "/copy.sqlite3")
+call_command("raft", "backup", folder + "/cache-copy.sqlite3", "--database", "cache")
 print(json.dumps(steps))
 """
 
@@ -111,12 +112,21 @@ def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
     return folder / "copy.sqlite3", run(folder, SERVICES, request.param, "services")
 
 
-@pytest.fixture
-def copy(site: tuple[Path, Any]) -> apsw.Connection:
+def in_memory(path: Path) -> apsw.Connection:
     connection = apsw.Connection(":memory:")
-    with connection.backup("main", apsw.Connection(str(site[0])), "main") as backup:
+    with connection.backup("main", apsw.Connection(str(path)), "main") as backup:
         backup.step()
     return connection
+
+
+@pytest.fixture
+def copy(site: tuple[Path, Any]) -> apsw.Connection:
+    return in_memory(site[0])
+
+
+@pytest.fixture
+def cache_copy(site: tuple[Path, Any]) -> apsw.Connection:
+    return in_memory(site[0].with_name("cache-copy.sqlite3"))
 
 
 @pytest.mark.slow
@@ -133,20 +143,30 @@ class TestTheServices:
         assert "ONLY" not in {verdict for verdict, _ in site[1]["upload"]}
         assert [verdict for verdict, sql in site[1]["task"] if '"started_at" = ?' in "".join(sql)] == ["NONE"]
 
-    def test_their_tables_have_the_prefix_and_the_keys(self, copy: apsw.Connection) -> None:
-        tables = {name for (name,) in copy.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")}
+    def test_their_tables_have_the_prefix_and_the_keys(
+        self, copy: apsw.Connection, cache_copy: apsw.Connection
+    ) -> None:
+        listing = "SELECT name FROM sqlite_schema WHERE type = 'table'"
+        tables = {name: file for file in (cache_copy, copy) for (name,) in file.execute(listing)}
         ours = {name for name in tables if not name.startswith(("django_", "sqlite_", "_raftsqlite_"))}
         assert all(name.startswith(service_tables.PREFIX) for name in ours)
         assert copy.execute(f"SELECT channel FROM {service_tables.IN_COMMIT_ORDER}").get == "channel"
         assert notices._TABLE.statements[0][0].startswith(service_tables.CREATES_NOTICES)
         for table in service_tables.NAMED_BY_UNIQUE_KEY:
-            assert copy.execute("SELECT count(*) FROM pragma_index_list(?) WHERE origin = 'u'", (table,)).get == 1
+            unique_keys = tables[table].execute(
+                "SELECT count(*) FROM pragma_index_list(?) WHERE origin = 'u'", (table,)
+            )
+            assert unique_keys.get == 1
 
-    def test_a_restore_deletes_only_what_expires_by_log_time(self, copy: apsw.Connection) -> None:
-        left = "SELECT (SELECT count(*) FROM raftsqlite_cache), group_concat(key) FROM raftsqlite_keys"
-        assert copy.execute(left).get[0] == 1
+    def test_a_restore_deletes_only_what_expires_by_log_time(
+        self, copy: apsw.Connection, cache_copy: apsw.Connection
+    ) -> None:
+        entries = "SELECT count(*) FROM raftsqlite_cache"
+        assert cache_copy.execute(entries).get == 1
         end_expiring_rows(copy)
-        assert copy.execute(left).get == (0, "lasting")
+        end_expiring_rows(cache_copy)
+        assert cache_copy.execute(entries).get == 0
+        assert copy.execute("SELECT group_concat(key) FROM raftsqlite_keys").get == "lasting"
 
 
 def test_no_other_module_of_the_core_names_the_table_of_a_service() -> None:
