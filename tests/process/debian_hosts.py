@@ -13,6 +13,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.support.archives import PREVIOUS
 from tests.versions.pairs import OLDEST
 
 from .cluster import ROOT, wait_until
@@ -74,7 +75,7 @@ def prepare(debian: Path) -> None:
     subprocess.run([*pip, "--wheel-dir", wheels, f"{ROOT}[certs,encryption]", *WHEELS], check=True)
     download = [sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--dest", wheels]
     subprocess.run([*download, f"apsw=={OLDEST.apsw}"], check=True)
-    subprocess.run(["cp", *ROOT.glob("tests/fixtures/format*/*.whl"), wheels], check=True)
+    subprocess.run(["cp", PREVIOUS, wheels], check=True)
     subprocess.run(["git", "clone", "--quiet", "--bare", "--no-local", ROOT, wheels / "raftsqlite.git"], check=True)
 
 

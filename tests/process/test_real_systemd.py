@@ -10,15 +10,19 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Any
 
 import pytest
 
+from django_raftsqlite import __version__
+from django_raftsqlite.core.common import protocols
+from tests.support.archives import PREVIOUS
 from tests.versions.pairs import NEWEST, OLDEST
 
 from .cluster import wait_until
 from .debian_tutorial import COMMIT, DEPLOY, DebianTutorial, debian, site
 from .hosts import DEADLINE
-from .tutorial import FIRST, TUTORIAL, Tutorial, deploy, renew_a_certificate, replace_a_machine
+from .tutorial import FIRST, Tutorial, deploy, renew_a_certificate, replace_a_machine
 
 __all__ = ["debian", "site"]
 
@@ -50,6 +54,12 @@ def requests_succeed(site: Tutorial, name: str) -> Iterator[None]:
     print(f"RESULT {name}: {time.monotonic() - began:.0f} s, statuses {dict(statuses)}")
     assert set(statuses) == {200}
     site.check(name)
+
+
+def assert_every_write_succeeded(site: Tutorial, first: int) -> None:
+    """Assert that no number is missing among the writer's acknowledged groups, from the position ``first`` on."""
+    numbers = [int(name.removeprefix("group")) for name in site.writer.acknowledged[first:]]
+    assert numbers == list(range(numbers[0], numbers[-1] + 1))
 
 
 def a_good_deploy(site: DebianTutorial) -> None:
@@ -126,29 +136,39 @@ def a_new_commit_of_the_same_version(site: DebianTutorial) -> None:
         site.hosts.run("grep '^# next' /srv/shop/venv/lib/*/site-packages/django_raftsqlite/views.py", on=address)
 
 
-def test_a_site_of_0_3_0_upgrades_with_its_own_folder_and_then_with_a_new_one(site: DebianTutorial) -> None:
-    site.version = "==0.3.0"
-    current = 'DATABASES["default"]["OPTIONS"] = {"reads": "current"}'
-    (newer,) = (line for line in TUTORIAL.splitlines() if line.startswith('DATABASES["default"]["OPTIONS"]'))
-    site.follow_the_tutorial(without=newer)
-    steps = {
-        "django-raftsqlite==0.4.0": "",
-        "django-raftsqlite==0.5.0": current,
-        "django-raftsqlite==0.6.0": "",
-        "django-raftsqlite==0.7.0": "",
-        "django-raftsqlite==0.8.0": "",
-        "django-raftsqlite==0.9.0": "",
-        "django-raftsqlite==0.10.0": "",
-        "--upgrade django-raftsqlite": "",
-    }
-    for release, setting in steps.items():
-        with requests_succeed(site, f"the folder of 0.3.0, with {release}"):
-            site.type(f"echo '{setting}' >>shop/settings.py")
-            site.type(f"venv/bin/pip install {release}; venv/bin/pip freeze >requirements.txt; {DEPLOY}")
-    with requests_succeed(site, "the new folder"):
-        site.type(f"cp -a machines ../old; venv/bin/python manage.py raft init {' '.join(site.machines)}")
-        site.type(f"echo KEY=new >>machines/environment; {DEPLOY}")
-    site.fails("sh ../old/deploy.sh", "Is a directory.*was not changed")
+@pytest.mark.parametrize("folder", ["new", "previous"])
+def test_a_site_that_the_previous_release_installed_upgrades_under_load(site: DebianTutorial, folder: str) -> None:
+    """The changelog says to run ``raft init`` first. The previous ``deploy.sh`` must work too."""
+
+    def statuses() -> list[dict[str, Any]]:
+        return [
+            json.loads(site.hosts.run("shop-manage raft status --format json", on=each)) for each in site.machines
+        ]
+
+    previous = PREVIOUS.name.split("-")[1]
+    site.version = f"=={previous}"
+    site.follow_the_tutorial()
+    site.check("the tutorial")
+    assert [status["package"] for status in statuses()] == [previous] * 3
+
+    init = f"venv/bin/python manage.py raft init {' '.join(site.machines)}"
+    first = len(site.writer.acknowledged) - 1
+    with requests_succeed(site, f"the upgrade with the {folder} folder"):
+        site.type(f"venv/bin/pip install django-raftsqlite=={__version__}; venv/bin/pip freeze >requirements.txt")
+        if folder == "new":
+            site.type(init)
+        site.type(DEPLOY)
+        wait_until(
+            "the cluster uses the new protocol",
+            lambda: all(status["protocol"]["used"] == protocols.NEWEST for status in statuses()),
+            DEADLINE,
+            every=1.0,
+        )
+    assert [status["package"] for status in statuses()] == [__version__] * 3
+    with requests_succeed(site, "the next deploy, with the new folder"):
+        site.type(f"{init}; echo KEY=new >>machines/environment; {DEPLOY}")
+    assert_every_write_succeeded(site, first)
+    assert "All members have the same content" in site.hosts.run("shop-manage raft verify", on=FIRST)
 
 
 def test_a_site_moves_to_the_next_sqlite_and_back_and_no_request_fails(site: DebianTutorial) -> None:
@@ -164,8 +184,7 @@ def test_a_site_moves_to_the_next_sqlite_and_back_and_no_request_fails(site: Deb
         before, first = backups(), len(site.writer.acknowledged) - 1
         with requests_succeed(site, f"apsw {apsw}"):
             site.type(f"venv/bin/pip install apsw=={apsw}; venv/bin/pip freeze >requirements.txt; {DEPLOY}")
-        numbers = [int(name.removeprefix("group")) for name in site.writer.acknowledged[first:]]
-        assert numbers == list(range(numbers[0], numbers[-1] + 1)), "every write succeeds"
+        assert_every_write_succeeded(site, first)
         move = json.loads(site.hosts.run("shop-manage raft status --format json", on=FIRST))["sqlite_move"]
         assert list(move["builds"].values()) == [move["reference"]] * 3
         assert move["reference"].split(".")[:2] == apsw.split(".")[:2]

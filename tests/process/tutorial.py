@@ -85,8 +85,8 @@ class Tutorial:
         """There is no package index, so the project gets the virtualenv that runs the tests."""
         self.hosts.run(f"ln -s {sys.prefix} shop/venv")
 
-    def follow_the_tutorial(self, *, without: str = "") -> None:
-        """Set the site up. ``without`` is a line of the settings that an earlier release's tutorial did not have."""
+    def follow_the_tutorial(self) -> None:
+        """Set the site up."""
         for address in ("10.0.0.1", "10.0.0.2", "10.0.0.3"):
             self.buy(address)
         self.hosts.run("mkdir shop")
@@ -95,7 +95,7 @@ class Tutorial:
         self.type(start)
         for name, code in re.findall(r"`(shop/\w+\.py)`:\n\n```python\n(.*?)```", TUTORIAL, re.DOTALL):
             chosen = re.sub(r"^.*# on Django 5\.2: ", "", code, flags=re.MULTILINE) if django.VERSION < (6,) else code
-            self.hosts.write(f"/root/shop/{name}", chosen.replace(without, ""))
+            self.hosts.write(f"/root/shop/{name}", chosen)
         for script in (*blocks(TUTORIAL, "The machines"), *blocks(TUTORIAL, "The load balancer")):
             self.type(script)
         self.visitor = self.browser()

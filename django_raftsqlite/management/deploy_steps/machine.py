@@ -24,18 +24,17 @@ from .variables import parse
 
 MIGRATE_TIMEOUT_SECONDS = 86400.0
 READY_SECONDS = 2.0
-REFERENCE_SINCE = 10  # as in core/common/protocols.py, which the steps cannot import
-OLDEST_MEMBER = 9
-"""The newest protocol of 0.9.0. Later releases refuse the members of earlier ones."""
+OLDEST_MEMBER = 10
+"""The newest protocol of 0.10.0. Later releases refuse the members of earlier ones."""
 PINNED = re.compile(r"[\w.,\[\]-]+==[^*]+|.*@[0-9a-f]{40}\b.*|--(hash|no-index|find-links|(extra-)?index-url).*|")
 """A line of requirements.txt that installs the same code every time."""
 
 VERSIONS = """
-import apsw, django_raftsqlite, hashlib, json, pathlib
+import django_raftsqlite, hashlib, json, pathlib
 from django_raftsqlite.sqlite.entry import NEWEST
 files = sorted(pathlib.Path(django_raftsqlite.__file__).parent.rglob("*.py"))
 package = hashlib.sha256(b"".join(path.read_bytes() for path in files)).hexdigest()
-print(json.dumps({"package": package, "protocol": NEWEST, "sqlite": apsw.sqlite_lib_version().rpartition(".")[0]}))
+print(json.dumps({"package": package, "protocol": NEWEST}))
 """
 STORAGE_IF_EMPTY = """
 from django.db import connection
@@ -72,7 +71,6 @@ class Machine:
 
         The site's last finished deploy had that ``number``, and the id ``finished``. ``flags`` skip checks.
         """
-        self._adopt_first_installation()
         self._state |= {"number": int(number), "finished": finished, "flags": list(flags), "disturbed": ""}
         self._state["id"] = self._release.identity()
         if not self._state["undo"] or "secrets" not in self._state:
@@ -102,18 +100,13 @@ class Machine:
         running = works and self._service.is_active() and wait(10, self._service.why_no_leader) is None
         # A web server is not ready during an election, nor for a moment after it.
         self._files.save(served=wait(READY_SECONDS if running else 0, self._service.why_no_answer) is None)
-        if running and old["sqlite"] != new["sqlite"] and self._service.protocol_in_use() < REFERENCE_SINCE:
-            raise Failure(
-                f"the new requirements bring SQLite {new['sqlite']}, and members with {old['sqlite']} would refuse "
-                "it. Pin apsw in requirements.txt until all machines have django-raftsqlite 0.10.0 or later."
-            )
         downgrade = running and new["protocol"] < old["protocol"]
         if downgrade and (used := self._service.protocol_in_use()) > new["protocol"]:
             raise Failure(f"the cluster uses protocol {used}, which the deployed django-raftsqlite lacks")
         if running and old["protocol"] < OLDEST_MEMBER < new["protocol"]:
             raise Failure(
-                "the running django-raftsqlite is older than 0.9.0, and the new one would refuse its members. Deploy "
-                "each release up to 0.9.0 first, or stop the service on all machines and deploy again"
+                "the running django-raftsqlite is older than 0.10.0, and the new one would refuse its members. "
+                "Deploy each release up to 0.10.0 first, or stop the service on all machines and deploy again"
             )
         # A founder whose first deploy is unfinished has a log, but perhaps no cluster yet.
         has_data = Path("/var/lib", self._name, "db.sqlite3.raft/log.sqlite3").exists()
@@ -193,10 +186,6 @@ class Machine:
         previous, wanted = state["undo"].get(str(self._venv)), self._release.wanted()
         self._files.apply({path: wanted[path] for path in (marker, *[self._release.environment] * has_founded)})
         old, new = {*state["secrets"].values()}, {*self._release.secrets().values()}
-        if old and old != new and not (STAGE / "run").is_dir():
-            # The deploy.sh of 0.3.0 would revert these secrets unchecked. It stops if it cannot write this file.
-            (STAGE / "run").unlink(missing_ok=True)
-            (STAGE / "run").mkdir()
         state["retired"] = sorted({*state.get("retired", ()), *old} - new)
         state |= {"variables": self._release.owners_variables(), "ignored": self._accidents.ignored_files()}
         state |= {"settings": state["new_settings"], "kept": state["keep"]}
@@ -239,15 +228,6 @@ class Machine:
             (self._service.why_no_answer() or "it answers") if self._service.is_active() else "its service is stopped"
         )
         self._say(f"{release}; {state}")
-
-    def _adopt_first_installation(self) -> None:
-        """Learn what the ``install.sh`` of 0.2.0 has installed, so that later edits can be told from that."""
-        source = self._project / self._plan["stem"]
-        if not self._state["files"] and (
-            found := re.search(r"(?s)<<'END'\n(.*)END\n", text_of(source / "install.sh"))
-        ):
-            texts = {str(path): text_of(source / path.name) for path in (self._release.environment, self._unit)}
-            self._files.save(texts={**texts, str(self._manage): found[1]})
 
     def _why_it_could_not_start(self) -> str | None:
         """Return a problem if this machine has always been alone, and the release tells it to join others."""

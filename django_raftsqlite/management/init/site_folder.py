@@ -15,9 +15,8 @@ from django.core.management.base import CommandError
 
 from ...core.common import files
 from ...core.common.encryption import KeyFile, UnusableKey, new_key
-from ...core.common.wording import listed
 from .certificates import AUTHORITY_DAYS, MEMBER_DAYS, file_stem, init_authority, issue_certificate
-from .site_plan import BACKUP_KEY, BODY_LIMIT, STATIC_URL, Plan, checked_host
+from .site_plan import BACKUP_KEY, Plan, checked_host
 
 RECORD = "site.json"
 """The plan, and a digest of each file as it was written."""
@@ -39,12 +38,12 @@ class SiteFolder:
                 record["name"],
                 record["archive"],
                 tuple(map(checked_host, record["hosts"])),
-                record.get("label", ""),  # 0.2.0 wrote neither this key nor the following ones
-                tuple(record.get("domains", ())),
-                int(record.get("body_limit", BODY_LIMIT)),
-                tuple(record.get("beside", ())),
-                record.get("static_url", STATIC_URL),
-                bool(record.get("encrypts")),
+                record["label"],
+                tuple(record["domains"]),
+                int(record["body_limit"]),
+                tuple(record["beside"]),
+                record["static_url"],
+                bool(record["encrypts"]),
             )
             self._digests = dict(record["digests"])
         except FileNotFoundError:
@@ -54,15 +53,17 @@ class SiteFolder:
                 f"{path} cannot be used: {error.strerror}. Name another directory with --dir."
             ) from error
         except (ValueError, KeyError, TypeError, AttributeError) as error:
-            raise CommandError(f"{path / RECORD} is not as raft init wrote it: {error!r}") from error
+            raise CommandError(
+                f"{path / RECORD} is not as raft init wrote it: {error!r}. If a release before 0.10.0 wrote it, run "
+                "raft init with 0.10.0 first."
+            ) from error
 
     def settings_module(self) -> str | None:
         """Return the settings module that the last run gave the machines."""
-        for name in ("member.env", "environment"):  # 0.2.0 wrote the second
-            with suppress(OSError, ValueError):
-                data = (self.path / file_stem(self.plan.hosts[0]) / name).read_bytes() if self.plan else b""
-                if found := re.search(r"(?m)^DJANGO_SETTINGS_MODULE=([\w.]+)", files.text_of(data)):
-                    return found[1]
+        with suppress(OSError, ValueError):
+            data = (self.path / file_stem(self.plan.hosts[0]) / "member.env").read_bytes() if self.plan else b""
+            if found := re.search(r"(?m)^DJANGO_SETTINGS_MODULE=([\w.]+)", files.text_of(data)):
+                return found[1]
         return None
 
     def write(self, plan: Plan, texts: Mapping[str, str]) -> list[str]:
@@ -74,7 +75,6 @@ class SiteFolder:
                 trusted = (self.path / "authority.pem").read_text("ascii", "ignore")
                 texts = {**texts, **{f"{file_stem(host)}/authority.pem": trusted for host in plan.hosts}}
                 notes = [note for name, text in texts.items() if (note := self._update(name, text))]
-                notes += self._notes_on_own_files(plan)
                 notes += self._write_backup_key() if plan.encrypts else ()
                 self._put(self.path / RECORD, json.dumps({**asdict(plan), "digests": self._digests}, indent=2) + "\n")
                 self._undo.pop_all()
@@ -101,20 +101,6 @@ class SiteFolder:
                 "requirements.txt."
             )
 
-    def _notes_on_own_files(self, plan: Plan) -> Iterator[str]:
-        """Name the files that count for one machine only, which 0.2.0 wrote for every machine."""
-        hosts = dict.fromkeys((*(self.plan.hosts if self.plan else ()), *plan.hosts))
-        for shared in ("environment", f"{plan.name}.service"):
-            names = [f"{file_stem(host)}/{shared}" for host in hosts]
-            own = [name for name in names if (self.path / name).exists()]
-            edited = [name for name in own if _digest((self.path / name).read_bytes()) != self._digests.get(name)]
-            if own:
-                advice = f"{listed(edited)} had edits, which a new machine lacks" if edited else "None was edited"
-                yield (
-                    f"In {self.path}, {shared} is overridden by {listed(own)}. {advice}. Move what all machines "
-                    f"need to {self.path / shared}, and delete the rest."
-                )
-
     def _write_certificates(self, plan: Plan) -> None:
         authority, key = self.path / "authority.pem", self.path / "authority.key"
         if not authority.exists():
@@ -138,7 +124,7 @@ class SiteFolder:
 
     def _update(self, name: str, text: str) -> str | None:
         path, digest = self.path / name, _digest(text.encode())
-        if name == ".gitignore" and path.exists():  # earlier releases ignored all files, and any may hold a secret
+        if name == ".gitignore" and path.exists():  # any file that it ignores may hold a secret
             return None
         self._make_folder(path.parent)
         written, self._digests[name] = self._digests.get(name), digest

@@ -256,7 +256,6 @@ class Services:
     def _on_checked(self, check: ServiceChild, status: int) -> None:
         assert self._reload is not None
         if status == RESTART:
-            # The deploy.sh of 0.3.0 looks for these words.
             self._end_reload("the new code needs new nodes: restart the service", check.last_lines, restart=True)
         elif status != 0:
             self._end_reload(f"the new code does not load (its check {describe_exit(status)})", check.last_lines)

@@ -152,7 +152,7 @@ def _other_sites(folder: SiteFolder, plan: Plan) -> list[Plan]:
     sites = [plan]
     for path in (Path(os.path.normpath(folder.path.resolve() / each)) for each in plan.beside):
         other = SiteFolder(path).plan
-        if other is None or not other.label:
+        if other is None:
             raise CommandError(f"--beside {path}: first run raft init for that site, or write --beside without it")
         taken = {"localhost", "127.0.0.1", *(domain for site in sites for domain in site.domains)}
         if not (domains := tuple(domain for domain in other.domains if domain not in taken)):

@@ -1,6 +1,8 @@
 """A deploy refuses a release that the running members could not meet, and a restart that they could not bear."""
 
-import zipfile
+import json
+import subprocess
+import sys
 from collections import defaultdict
 from contextlib import nullcontext
 from pathlib import Path
@@ -12,35 +14,49 @@ from django_raftsqlite.core.common.protocols import NEWEST
 from django_raftsqlite.management.deploy_steps.commands import Failure
 from django_raftsqlite.management.deploy_steps.machine import Machine
 from django_raftsqlite.management.deploy_steps.service import Service
+from tests.support.archives import PREVIOUS, unpacked
+
+PRESENT = Path(__file__).parents[3]
+PROTOCOLS = {"0.8.0": 8, "0.9.0": 9, "0.10.0": 10, "present": NEWEST}
 
 
 def versions(release):
-    """Return what a deploy learns of a release, from its wheel."""
-    protocol = NEWEST
-    if release != "present":
-        (wheel,) = Path(__file__).parents[2].glob(f"fixtures/*/*-{release}-*.whl")
-        exec(zipfile.Path(wheel, "django_raftsqlite/common/protocols.py").read_text(), names := {})
-        protocol = names["NEWEST"]
-    return {"package": release, "protocol": protocol, "sqlite": "3.55"}
+    """Return what a deploy learns of a release."""
+    return {"package": release, "protocol": PROTOCOLS[release]}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("steps", [PREVIOUS, PRESENT], ids=["previous", "present"])
+def test_the_steps_of_both_releases_learn_the_protocol_of_both(steps):
+    """Users commit the steps, which ask the installed release and the new one."""
+
+    def run_with(release, script):
+        return subprocess.check_output([sys.executable, "-c", script], cwd=unpacked(release), text=True)
+
+    question = run_with(
+        steps, "from django_raftsqlite.management.deploy_steps.machine import VERSIONS; print(VERSIONS)"
+    )
+    answers = [json.loads(run_with(release, question)) for release in (PREVIOUS, PRESENT)]
+    assert [answer["protocol"] for answer in answers] == [PROTOCOLS[PREVIOUS.name.split("-")[1]], NEWEST]
 
 
 @pytest.mark.parametrize(
     ("old", "new", "runs", "is_refused"),
     [
+        ("0.9.0", "present", True, True),
         ("0.8.0", "present", True, True),
-        ("0.7.0", "present", True, True),
-        ("0.8.0", "present", False, False),
-        ("0.8.0", "0.9.0", True, False),
-        ("0.9.0", "present", True, False),
+        ("0.9.0", "present", False, False),
+        ("0.9.0", "0.10.0", True, False),
+        ("0.10.0", "present", True, False),
     ],
 )
-def test_a_running_machine_cannot_skip_0_9_0(old, new, runs, is_refused):
+def test_a_running_machine_cannot_skip_0_10_0(old, new, runs, is_refused):
     machine = mock.MagicMock(_state=defaultdict(dict), _name="a site that is not installed")
     machine._build_venv.return_value = Path("new"), versions(new)
     machine._versions.return_value = versions(old)
     machine._service.is_active.return_value = runs
     machine._service.why_no_leader.return_value = None
-    with pytest.raises(Failure, match=r"each release up to 0\.9\.0 first") if is_refused else nullcontext():
+    with pytest.raises(Failure, match=r"each release up to 0\.10\.0 first") if is_refused else nullcontext():
         Machine.prepare(machine, "1", "an id")
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import hashlib
 import io
 import json
 import os
@@ -179,19 +178,23 @@ def test_all_machines_can_be_replaced_and_the_edits_stay(folder: Path) -> None:
     assert (folder / "environment").read_text() == "MINE=1"
 
 
-def test_a_folder_of_0_2_0_keeps_its_files_and_edits_that_a_new_machine_lacks_are_named(folder: Path) -> None:
+def test_a_machines_own_files_stay_as_they_are(folder: Path) -> None:
     init(*THREE)
-    own = {f"10.0.0.1/{name}": name.encode() for name in ("environment", "shop.service", "install.sh")}
-    digests = {name: hashlib.sha256(data).hexdigest() for name, data in own.items()}
-    record = {"name": "shop", "archive": None, "founders": THREE, "hosts": THREE, "digests": digests}
-    (folder / "site.json").write_text(json.dumps(record))
-    own["10.0.0.1/shop.service"] = b"uvicorn"
+    own = {f"10.0.0.1/{name}": name.encode() for name in ("environment", "shop.service")}
     for name, data in own.items():
         (folder / name).write_bytes(data)
-    said = init(*THREE, "10.0.0.4")
+    init(*THREE, "10.0.0.4")
     assert own.items() <= content(folder).items()
-    assert said.count("had edits, which a new machine lacks") == 1
-    assert re.search(r"10.0.0.1/shop.service. had edits", said)
+
+
+def test_a_record_of_an_earlier_release_is_refused_with_the_way(folder: Path) -> None:
+    init(*THREE)
+    record = {"name": "shop", "archive": None, "founders": THREE, "hosts": THREE, "digests": {}}
+    (folder / "site.json").write_text(json.dumps(record))
+    before = content(folder)
+    with pytest.raises(CommandError, match=r"site\.json is not as .* run raft init with 0\.10\.0 first"):
+        init(*THREE)
+    assert content(folder) == before
 
 
 def test_one_haproxy_serves_another_site_only_under_a_domain_of_its_own(folder: Path) -> None:
