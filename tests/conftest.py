@@ -124,7 +124,7 @@ def setup_name(request: pytest.FixtureRequest) -> Iterator[str]:
     name = getattr(request, "param", mark.args[0] if mark else "postgresql")
     with pytest.MonkeyPatch.context() as patch:
         if name != "postgresql":
-            patch.setenv(setups.VARIABLE, json.dumps(setups.BY_NAME[name]))
+            patch.setenv(setups.VARIABLE, json.dumps(setups.RECOMMENDED[name]))
         yield name
 
 

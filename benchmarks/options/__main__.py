@@ -39,7 +39,7 @@ def watch(count: int, rounds: int) -> None:
     with tempfile.TemporaryDirectory(prefix="watch-") as folder, ExitStack() as stack:
         nodes = {}
         for number, peer in enumerate(peers):
-            options = {**setups.BY_NAME["postgresql"], "node": peer, "peers": peers, "secret": "s" * 40}
+            options = {**setups.RECOMMENDED["postgresql"], "node": peer, "peers": peers, "secret": "s" * 40}
             settings = f"{ALONE}OPTIONS.update({options}, archive=False)"
             nodes[peer] = stack.enter_context(
                 RunningStore(Path(folder, str(number)), directory(Path(folder)), settings)

@@ -60,9 +60,9 @@ def main() -> None:
     )
     parser.add_argument("--repeats", type=int, default=6, help="of each call at each delay; the shortest counts")
     parser.add_argument("--dir", type=Path, default=ROOT / ".cache", help="where the databases are (.cache)")
-    parser.add_argument("--setup", choices=setups.BY_NAME, default="postgresql", help="default: %(default)s")
+    parser.add_argument("--setup", choices=setups.RECOMMENDED, default="postgresql", help="default: %(default)s")
     options = parser.parse_args()
-    setup = setups.BACK_TO_BARE | setups.BY_NAME[options.setup]
+    setup = setups.BACK_TO_BARE | setups.RECOMMENDED[options.setup]
     options.dir.mkdir(parents=True, exist_ok=True)
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-trips-", dir=options.dir)))

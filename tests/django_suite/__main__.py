@@ -97,7 +97,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--nodes", type=int, choices=[1, 3], default=1, help="3: the tests run on a follower")
     parser.add_argument("--attached", action="store_true", help="the tests attach to a process that hosts the node")
     parser.add_argument("--isolation-level", default="", help='such as "read committed"')
-    parser.add_argument("--setup", default="sqlite", choices=setups.BY_NAME, help="default: %(default)s")
+    parser.add_argument("--setup", default="sqlite", choices=setups.RECOMMENDED, help="default: %(default)s")
     parser.add_argument("--parallel", type=int, default=1, help="processes; default: %(default)s")
     parser.add_argument("--baseline", action="store_true", help="run on sqlite3 and keep that as the baseline")
     parser.add_argument(

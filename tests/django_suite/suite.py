@@ -23,7 +23,7 @@ class Way:
     """The database setup of a run.
 
     ``engine`` is "ours", "sqlite3" or "postgresql". With "ours", the tests run on a single node, on a follower in a
-    cluster of ``nodes`` members, or ``attached`` to a host process. ``setup`` is a key of ``setups.BY_NAME``.
+    cluster of ``nodes`` members, or ``attached`` to a host process. ``setup`` is a key of ``setups.RECOMMENDED``.
     """
 
     engine: str = "ours"
@@ -47,7 +47,7 @@ class Way:
             "RAFTSUITE_ENGINE": "group" if real else self.engine,
             "RAFTSUITE_NODES": str(self.nodes),
             "RAFTSUITE_ATTACHED": "1" if self.attached else "0",
-            "RAFTSUITE_OPTIONS": json.dumps(setups.BY_NAME[self.setup] | level),
+            "RAFTSUITE_OPTIONS": json.dumps(setups.RECOMMENDED[self.setup] | level),
             "RAFTSUITE_FOLDER": str(folder),
             "RAFTSUITE_REPORT": str(folder / "report.json"),
         }

@@ -79,7 +79,7 @@ def test_a_dictionary_that_a_consumer_feeds_equals_the_table(tmp_path, setup):
     seeds = iter(range(seed := choose_seed(), seed + 1000))
 
     def start(peer, *, host):
-        options = {**setups.BY_NAME[setup], "node": peer, "peers": peers, "secret": "s" * 40, "host": host}
+        options = {**setups.RECOMMENDED[setup], "node": peer, "peers": peers, "secret": "s" * 40, "host": host}
         settings = (
             f"{ALONE}OPTIONS.update({options}); DATABASES['default']['NAME'] = '{tmp_path}/{peers.index(peer)}.db'\n"
             "DATABASES['plain'] = {'ENGINE': 'django.db.backends.sqlite3', 'NAME': 'plain.db'}"

@@ -15,7 +15,6 @@ RECOMMENDED = {"postgresql": POSTGRESQL, "sqlite": SQLITE}
 
 BACK_TO_BARE = dict.fromkeys(POSTGRESQL)
 """Options for a cluster of the test project that unset the project's own."""
-BY_NAME = RECOMMENDED
 
 VARIABLE = "TESTPROJECT_OPTIONS"
 """Gives new processes of the test project other options than POSTGRESQL, as JSON. The mark `setups` sets it."""

@@ -71,7 +71,7 @@ def _settings_of(_test_database: None) -> Callable[[str], dict[str, Any]]:
 
     @cache
     def make(name: str) -> dict[str, Any]:
-        path, options = f"{_data}/test_{name}.sqlite3", {**setups.BY_NAME[name]}
+        path, options = f"{_data}/test_{name}.sqlite3", {**setups.RECOMMENDED[name]}
         settings = {**connection.settings_dict, "NAME": path, "OPTIONS": options}
         with _as_default(settings):
             call_command("migrate", verbosity=0)

@@ -49,4 +49,4 @@ def test_the_test_project_and_the_demo_have_the_postgresql_setup(module: str, tm
 @pytest.mark.setups("postgresql", "sqlite")
 def test_a_mark_chooses_the_setup_of_the_test_project(request: pytest.FixtureRequest, tmp_path: Path) -> None:
     options, _ = read_settings("project.settings", tmp_path)
-    assert options == setups.BY_NAME[request.node.callspec.id]
+    assert options == setups.RECOMMENDED[request.node.callspec.id]
