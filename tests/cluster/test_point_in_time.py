@@ -428,8 +428,9 @@ def test_a_restore_leaves_out_an_aborted_write(trio, place, tmp_path, monkeypatc
 @pytest.mark.slow
 @pytest.mark.parametrize("step", ["_tick", "_opened"], ids=["loop thread", "archive thread"])
 def test_the_log_is_archived_again_after_a_lack_of_memory(trio, step):
-    host = trio.host(trio.leader())
-    host._backends.reopener._pause = 0.0
+    number = trio.leader()
+    host = trio.host(number)
+    trio.nodes[number]._backends.reopener._pause = 0.0
     with fails_once(host._archiver, step, MemoryError()):
         write(trio.nodes[trio.follower()], "INSERT INTO t (x) VALUES (1)")
     write(trio.nodes[trio.leader()], "INSERT INTO t (x) VALUES (2)")

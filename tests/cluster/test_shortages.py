@@ -171,7 +171,7 @@ def test_a_refused_write_counts_as_not_sent_only_if_it_never_was(trio, monkeypat
 def test_a_node_whose_loop_or_apply_thread_lacked_memory_is_reopened(trio, place):
     number = trio.follower()
     owner = host = trio.host(number)
-    host._backends.reopener._pause = 0.0
+    trio.nodes[number]._backends.reopener._pause = 0.0
     *path, name = place.split(".")
     for step in path:
         owner = getattr(owner, step)
@@ -185,9 +185,9 @@ def test_a_node_whose_loop_or_apply_thread_lacked_memory_is_reopened(trio, place
 def test_a_node_is_reopened_although_each_step_of_that_meets_a_shortage(trio):
     number = trio.follower()
     host = trio.host(number)
-    host._backends.reopener._pause = 0.0
+    trio.nodes[number]._backends.reopener._pause = 0.0
     with (
-        fails_once(host._backends.reopener, "schedule", NO_THREAD),
+        fails_once(trio.nodes[number]._backends.reopener, "schedule", NO_THREAD),
         fails_once(host._clock_file, "close", MemoryError()),
         fails_once(threading.Thread, "start", NO_THREAD, thread="raftsqlite-reopen"),
     ):

@@ -288,7 +288,9 @@ class Machine:
         host: Host | None = None
         failures = self.disk.failures
         try:
-            host = type("BoundHost", (Host,), {"machine": self})(self.config, _FolderLock())
+            host = type("BoundHost", (Host,), {"machine": self})(
+                self.config, _FolderLock(), takes_over=False, oldest_snapshot=lambda: None, reopen_later=lambda: None
+            )
             self.host = host
             host.start()
         except Violation:

@@ -542,7 +542,7 @@ def failed_where_stuck() -> list[Patch]:
 
     def fail(self: Any, index: int, error: Exception, *_: Any, **__: Any) -> None:
         self.guard.halted = True
-        self._host.fail(f"log entry {index} could not be applied: {error}")
+        self._listener.fail(f"log entry {index} could not be applied: {error}")
 
     return [(Applier, "_get_stuck", fail)]
 

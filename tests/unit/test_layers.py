@@ -35,6 +35,7 @@ ROWS = [
 ROW_OF = {entry: number for number, row in enumerate(ROWS) for entry in row.split()}
 MAX_ENTRIES = 30
 MAX_LEVELS = 12
+MAX_FILES_IN_A_CIRCLE = 12
 
 BELOW: dict[str, set[str]] = {
     "django": {"driver", "node", "sqlite"},  # everything outside of core/
@@ -279,7 +280,7 @@ ORDER = {
     ],
     "raft": ["clock config members", "storage", "engine", "net", "member"],
     "node": [
-        *("admission events status_types threads", "messages", "api interfaces protocol requests"),
+        *("admission events status_types threads watcher", "messages", "api interfaces protocol requests"),
         *(
             "admission telemetry",
             "integrity",
@@ -325,12 +326,12 @@ def modules() -> dict[str, Path]:
     }
 
 
-def graph() -> dict[str, set[str]]:
-    """Which modules each module imports when it runs, functions included."""
+def graph(*, types: bool = False) -> dict[str, set[str]]:
+    """Which modules each module imports when it runs, functions included. With ``types``, also for typing."""
     known = modules()
     found: dict[str, set[str]] = {module: set() for module in known}
     for module, path in known.items():
-        for full in imported(path, types=False):
+        for full in imported(path, types=types):
             name = short(full)
             name = name if name in known else name.rpartition(".")[0]
             if name in known and name != module and full.startswith(f"{PACKAGE}."):
@@ -344,6 +345,18 @@ def circle() -> list[str]:
     except CycleError as error:
         return list(error.args[1])
     return []
+
+
+def largest_circle() -> set[str]:
+    """Return the largest set of modules that all reach each other by imports, counting those for typing."""
+    imports = graph(types=True)
+    reached: dict[str, set[str]] = {module: set() for module in imports}
+    for module, found in reached.items():
+        newest = imports[module]
+        while newest:
+            found.update(newest)
+            newest = {name for each in newest for name in imports[each]} - found
+    return max(({each for each in found if module in reached[each]} for module, found in reached.items()), key=len)
 
 
 def climbs() -> list[str]:
@@ -377,6 +390,26 @@ def test_no_folder_of_the_core_has_more_than_twenty_loose_files(layer: str) -> N
 def test_no_modules_import_each_other_in_a_circle() -> None:
     """Also not by imports within functions, which only hide it."""
     assert circle() == []
+
+
+def test_no_circle_has_more_than_twelve_files_if_imports_for_typing_count() -> None:
+    """A part that names its owner in an annotation knows everything that the owner knows."""
+    files = largest_circle()
+    assert len(files) <= MAX_FILES_IN_A_CIRCLE, sorted(files)
+
+
+def test_circles_that_share_an_owner_count_as_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(f"{__name__}.ROOT", tmp_path)
+    sources = {
+        "user": "from . import owner",
+        "owner": "from . import first, second, helper",
+        "first": "if TYPE_CHECKING:\n    from .owner import Owner",
+        "second": "from . import first",
+        "helper": "",
+    }
+    for name, source in sources.items():
+        (tmp_path / f"{name}.py").write_text(source)
+    assert largest_circle() == {"owner", "first", "second"}
 
 
 @pytest.mark.parametrize(

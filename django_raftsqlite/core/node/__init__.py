@@ -42,15 +42,17 @@ A serializable transaction instead queues for the write lease (cluster/lease), a
 To add an operation to the node, declare the method in ``api`` (Backend), implement it in ``calls``, and have
 ``attach/client`` send it to a verb in the table of ``attach/server``. To add a part with periodic work or with
 messages of its own, create the part in ``host``, and enter it in ``HostedNode._parts_in_order``.
+Hand the part only the collaborators and callbacks that it uses: no part knows ``HostedNode``.
 
 The parts follow in import order: a part may import only from its own list item and from earlier ones.
 
 - ``admission``: the queue of a process's new transactions in an overload.
   ``status_types``: the keys and types of a node's status.
+  ``watcher``: notifies an idle transaction when it should give up the write lock.
 - ``messages/``: all messages between members.
 - ``api``: the configuration, and the protocols that the layers above and these folders use.
   ``events``: the events that a node delivers to the application.
-  ``interfaces``: ``NodePart``, through which the node calls its parts, and ``Host``, through which they call it.
+  ``interfaces``: ``NodePart``, through which the node calls its parts.
   ``protocol``: the protocol versions, and how the cluster agrees on one.
   ``requests``: write requests, and the table of pending ones.
   ``threads``: helpers for waiting across threads, and for background work.
@@ -76,6 +78,5 @@ The remaining files come last, and assemble those parts:
 - ``process``: the node object that all connections of one process share.
 - ``exactly_once``: numbers and resends a process's requests, so that each is executed once.
 - ``fences``: the cluster-wide locks that must be held for any write of this process to be applied.
-- ``watcher``: notifies an idle transaction when it should give up the write lock.
 - ``registry``: the open nodes of this process.
 """

@@ -23,13 +23,13 @@ from ..sqlite.file.readers import ReaderPool
 from ..sqlite.replay.locks import LockRequest
 from .admission import AdmissionControl
 from .events import Observer
-from .messages.locks import ANY_TABLE, Access, LockAnswer, LockCall, Owner
+from .messages.locks import ANY_TABLE, Access, LockAnswer, LockCall, Owner, Renewed
 from .requests import Request
 from .status_types import NodeStatus
+from .watcher import WriteLockWatcher
 
 if TYPE_CHECKING:
     from .rows.renewals import Renewals
-    from .watcher import WriteLockWatcher
 
 Availability = Literal["leader", "election", "down"]
 """Whether a node can write: it has a leader, it is about to get one, or neither."""
@@ -421,26 +421,6 @@ class WriteSession(_Session, Protocol):
         CommitOutcomeUnknown, the writes may have been committed. HostLost is never raised, because a host that ends
         meanwhile is replaced.
         """
-
-
-Renewed = tuple[int, Sequence[tuple[str, Sequence[Any]]]]
-"""The leader's term, and the name of each owner that has lost its locks, with the lock manager's answer."""
-
-
-class LockOwner(Protocol):
-    """A transaction's row locks, as the thread that renews them sees them."""
-
-    def describe(self) -> Owner:
-        """Describe the transaction."""
-
-    def report(self, term: int) -> None:
-        """Report the locks to the leader of ``term``, unless it knows them. Raises OperationalError."""
-
-    def lose(self, answer: LockAnswer) -> None:
-        """Note that the locks are lost."""
-
-    def release(self) -> None:
-        """Release the locks, and wait a moment for that. Never raises."""
 
 
 class Node(Protocol):

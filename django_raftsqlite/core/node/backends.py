@@ -291,7 +291,13 @@ class Backends:
 
     def _host(self, lock: FolderLock) -> HostedNode:
         try:
-            host = HostedNode(self.config, lock, self)
+            host = HostedNode(
+                self.config,
+                lock,
+                takes_over=self.may_read,
+                oldest_snapshot=self.oldest_snapshot,
+                reopen_later=self._reopen_later,
+            )
         except BaseException as error:
             lock.release()
             if not isinstance(error, NodeFault | OSError | apsw.Error):
@@ -338,6 +344,10 @@ class Backends:
 
         pool = ReaderPool(self.config.name, self.config.registrars, permit=permit_first)
         return pool
+
+    def _reopen_later(self) -> None:
+        with suppress(RuntimeError):  # without a thread, _periodically tries again
+            self.reopener.schedule()
 
     def oldest_snapshot(self) -> Snapshot | None:
         """Return the longest-running read transaction among this process's connections, if any."""

@@ -20,8 +20,8 @@ from ..raft.members import ChangeRefused
 from ..sqlite.cleanup import Cleanup, cleanup_in
 from ..sqlite.entry import ItemKind, Outcome, Status
 from ..sqlite.replay.locks import is_renewal
-from .api import NOBODY, UNLIMITED, Author, Availability, LeaseLost, LockTimeouts, NodeConfig, Renewed
-from .apply.applier import Applier
+from .api import NOBODY, UNLIMITED, Author, Availability, LeaseLost, LockTimeouts, NodeConfig
+from .apply.applier import Applier, Outcomes
 from .apply.reserve import Reserve
 from .apply.session import LocalSession
 from .apply.speculation import WriterArbiter
@@ -40,10 +40,9 @@ from .cluster.transactions import ROLLED_BACK, EndRequest, EndRequests, Transact
 from .errors import locked, of_refusal, stuck, unavailable, unknown
 from .integrity.suspect import FileHealth
 from .integrity.suspect import unavailable as suspect_node
-from .interfaces import Outcomes
 from .log.compaction import Truncation
 from .log.retention import Maintenance
-from .messages.locks import LockAnswer, LockCall, Owner, Reply
+from .messages.locks import LockAnswer, LockCall, Owner, Renewed, Reply
 from .protocol import Protocol, describe_blockers
 from .reads.slow_reads import SlowReads
 from .reads.visibility import STALL_SECONDS, Visibility

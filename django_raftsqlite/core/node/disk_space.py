@@ -21,7 +21,7 @@ from .interfaces import NodePart, Tick
 if TYPE_CHECKING:
     from .apply.applier import Applier
     from .cluster.member_reports import MemberReports
-    from .log.retention import Maintenance
+    from .log.compaction import Compaction
 
 MIB = 1024 * 1024
 
@@ -122,14 +122,14 @@ class DiskSpace(NodePart):
         driver: RaftDriver,
         member_reports: MemberReports,
         applier: Applier,
-        maintenance: Maintenance,
+        compaction: Compaction,
     ) -> None:
         self._address = address
         self._file = file
         self._driver = driver
         self._member_reports = member_reports
         self._applier = applier
-        self._maintenance = maintenance
+        self._compaction = compaction
         self._entry = applier.applied.index
         self._total = 0
         self._samples = deque([_Sample(monotonic(), self._entry, 0)], MAX_SAMPLES)
@@ -160,7 +160,7 @@ class DiskSpace(NodePart):
         own = self._budgets.get(self._address)
         report = reports[self._address]
         if own is not None:
-            self._maintenance.compaction.disk_limit = self._log_limit
+            self._compaction.disk_limit = self._log_limit
             if report is not self._announced and self._pending(self._announced) > max(own.margin // 32, 0):
                 self._announced = report
                 self._member_reports.report_soon()

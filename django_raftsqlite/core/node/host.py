@@ -7,12 +7,11 @@ import logging
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from itertools import islice
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ..common.clock import monotonic
 from ..common.protocols import VERIFY_SINCE
@@ -86,9 +85,6 @@ from .telemetry.catching_up import CatchingUp
 from .telemetry.clocks import LogTime, is_log_time
 from .telemetry.measures import Measures
 
-if TYPE_CHECKING:
-    from .backends import Backends
-
 logger = logging.getLogger("django_raftsqlite.node")
 
 APPLY_INTERVAL_SECONDS = 0.025
@@ -122,8 +118,9 @@ class _Periodic(NodePart):
 class HostedNode(Calls):
     """A node that runs in this process. Implements :class:`~django_raftsqlite.core.node.api.Backend`.
 
-    The object creates the node's parts, and serves as their :class:`~.interfaces.Host` and as the driver's
-    :class:`~django_raftsqlite.core.raft.delivery.Listener`. Those two protocols document the callbacks.
+    The object creates the node's parts, and hands each the collaborators and callbacks that it uses. A part with
+    several callbacks declares them as a protocol in its own file, as the driver does with
+    :class:`~django_raftsqlite.core.raft.delivery.Listener`. Those protocols document the callbacks.
 
     Threads: the *loop* thread (the driver's) runs consensus and :class:`LeaderClient`. The *apply* thread is the only
     one that changes the database, and settles the requests of this process and of attached ones. Callers' threads run
@@ -145,16 +142,28 @@ class HostedNode(Calls):
     A stuck node also serves current reads while no member is ahead of it (:class:`Visibility`).
     A refused write raises :class:`Unavailable`. A stuck node keeps retrying the entry. A suspect node recovers when
     its file is replaced by another member's copy. The attributes ``suspect`` and ``failed`` hold the reasons.
+    ``view`` is the Raft state that the driver last passed to the node, with the role "failed" once it has failed.
     """
 
-    def __init__(self, config: NodeConfig, lock: FolderLock, backends: Backends | None = None) -> None:  # noqa: PLR0915
+    def __init__(  # noqa: PLR0915
+        self,
+        config: NodeConfig,
+        lock: FolderLock,
+        *,
+        takes_over: bool,
+        oldest_snapshot: Callable[[], Snapshot | None],
+        reopen_later: Callable[[], None],
+    ) -> None:
         """Create the node's parts.
 
-        ``backends`` owns this process's read-only connections, and reopens the node if its log fails on a full disk.
+        - ``lock`` is the lock of the node's folder, which :meth:`close` releases.
+        - ``takes_over`` means that this process was attached to the previous host, and has already been reading.
+        - ``oldest_snapshot()`` returns the longest-running read transaction among this process's connections.
+        - ``reopen_later()`` has the node opened anew after a shortage has stopped it. It does not wait.
         """
         super().__init__(config)
         self._lock = lock
-        self._backends = backends
+        self._reopen_later = reopen_later
         self.failed: str | None = None
         self.reopens = False
         self._closing = self._closed = self._lingers = self._idle = False
@@ -182,6 +191,8 @@ class HostedNode(Calls):
             machine,
             self._arbiter,
             name=name,
+            file_listener=self,
+            oldest_snapshot=oldest_snapshot,
             attempts=self._attempts,
             reserve=self._reserve,
             metrics=self._measures.metrics,
@@ -206,10 +217,11 @@ class HostedNode(Calls):
         self._log_time = LogTime(lambda: machine.state.time)
         self._clock_file = ClockFile(config, self._log_time, driver)
         self._health = Health()
-        self._member_reports = reports = MemberReports(address, self, driver, self._health, self._measures.clocks)
+        self._member_reports = reports = MemberReports(
+            address, self.progress, driver, self._health, self._measures.clocks
+        )
         self._leader_client = leader_client = LeaderClient(
             address,
-            self,
             driver,
             self._requests,
             self._lease_queue,
@@ -218,8 +230,12 @@ class HostedNode(Calls):
             log_time=self._log_time,
             deadline_clock=self._deadline_clock,
             health=self._health,
-            read_lease=ReadLeaseClient(self, driver, self._lease_page),
+            read_lease=ReadLeaseClient(lambda: applier.state.protocol, driver, self._lease_page),
             hint_file=HintFile(config.folder, config.mode),
+            release_lease=self.release_lease,
+            may_propose=self.may_propose,
+            applied_lineage=lambda: applier.state.base.lineage,
+            protocol_used=lambda: applier.state.protocol,
         )
         self._leader = leader = leader_client.leader
         self._transactions = Transactions(self._lease_queue, leader_client.row_locks, self._row_waits)
@@ -229,19 +245,28 @@ class HostedNode(Calls):
             leader_client,
             applier,
             self._note,
-            host=self,
+            failed=lambda: self.failed,
             health=self._health,
             clock=self._deadline_clock,
             unavailable=self._unavailable,
-            takes_over=bool(backends and backends.may_read),
+            takes_over=takes_over,
         )
         self._visibility = Visibility(
-            self, driver, machine, applier, note=self._note, page=self._lease_page, member_reports=reports
+            driver,
+            machine,
+            applier,
+            note=self._note,
+            page=self._lease_page,
+            member_reports=reports,
+            view=lambda: self.view,
+            alone=self.alone,
         )
         self._pacing = CommitPacing(driver, applier, reports, self._visibility)
         machine.before_commit = self._pacing.wait
         self._group_commit = GroupCommit(driver, leader_client, self._lease_queue)
-        self._protocol = Protocol(address, config.protocols, self, driver, reports, leader=leader)
+        self._protocol = Protocol(
+            address, config.protocols, lambda: applier.state.protocol, driver, reports, leader=leader
+        )
         self._sqlite_move = SqliteMove(config, driver, reports, applier, leader)
         self._receipts = Receipts(driver, self._applied)
         self._member_lookup = None if config.discovery is None else MemberLookup(address, config.discovery, driver)
@@ -251,7 +276,7 @@ class HostedNode(Calls):
         self._aborts = Aborts(
             config, driver, reports, applier, complete=lambda: self._note.complete, report=self.progress
         )
-        self._busy = Busy(self, applier, reports, leader=leader)
+        self._busy = Busy(applier, reports, leader=leader, last_index=lambda: self.view.last_index)
         self._delays = Delays(self._lease_queue, applier, self._row_waits)
         self._entry_fetcher = EntryFetcher(address, driver, reports)
         if config.backup_key and config.archive is None:  # an archiver notes that itself
@@ -273,13 +298,14 @@ class HostedNode(Calls):
         )
         self._maintenance = Maintenance(
             config,
-            self,
             driver,
             reports,
             applier,
             leader=leader,
             file_health=self._file_health,
             archiver=self._archiver,
+            distrust=self.distrust,
+            on_installed=self.on_installed,
         )
         self._disk_space = DiskSpace(
             address,
@@ -287,13 +313,20 @@ class HostedNode(Calls):
             driver=driver,
             member_reports=reports,
             applier=applier,
-            maintenance=self._maintenance,
+            compaction=self._maintenance.compaction,
         )
         leader.disk_space_refusal = self._disk_space.refusal
-        self._divergence = Divergence(address, applier.digests, host=self, raft=driver, file_health=self._file_health)
-        self._verification = Verification(address, self, driver, machine, name=name)
+        self._divergence = Divergence(
+            address, applier.digests, distrust=self.distrust, raft=driver, file_health=self._file_health
+        )
+        self._verification = Verification(address, driver, machine, name=name, distrust=self.distrust)
         self._startup_comparison = StartupComparison(
-            address, self._note, self._verification, host=self, file_health=self._file_health
+            address,
+            self._note,
+            self._verification,
+            file_health=self._file_health,
+            order_verification=self.order_verification,
+            distrust=self.distrust,
         )
         self._report = Report(
             config,
@@ -318,7 +351,9 @@ class HostedNode(Calls):
             agreement=self._agreement,
             aborts=self._aborts,
             preference=self._preference,
-            host=self,
+            failed=lambda: self.failed,
+            log_full=lambda: self.view.log_full,
+            oldest_snapshot=oldest_snapshot,
         )
         reports.on_report = self._on_report
         self._clock_file.on_known = reports.report_soon
@@ -424,6 +459,7 @@ class HostedNode(Calls):
         return self._applier.accepts_entries()
 
     def may_propose(self) -> bool:
+        """Return whether to propose new entries: not while applying lags far behind, or during a transfer."""
         return self._applier.accepts_entries() and not self._driver.yielding
 
     def compare(self, here: Hello, there: Hello) -> Iterable[Mismatch]:
@@ -432,6 +468,7 @@ class HostedNode(Calls):
         return self._agreement.compare(here, there)
 
     def progress(self) -> MemberReport:
+        """Return the report that this node regularly sends to the other members."""
         report = self._report.progress()
         report.update(self._clock_file.progress())
         report["prepared"] = self._pacing.prepared
@@ -447,6 +484,7 @@ class HostedNode(Calls):
         return self._member_reports.recent().get(self.view.leader or "", {}).get("row_waits", [])
 
     def order_verification(self) -> None:
+        """Submit a log entry that makes all members hash their databases and compare the results."""
         if self._protocol.used >= VERIFY_SINCE:
             deadline = self._deadline_clock.now() + ORDER_INTERVAL_SECONDS
             self._leader_client.open_origin(PendingItem(os.urandom(16), deadline, ItemKind.VERIFY))
@@ -515,6 +553,10 @@ class HostedNode(Calls):
         return Facts(lasting, uses | {REFERENCE: self._applier.confirmation.announce})
 
     def on_installed(self, resync: bool) -> None:
+        """Resume work after a copy from another node has replaced the database file.
+
+        ``resync`` means that the old file was replaced because it could not be trusted.
+        """
         if resync:
             self._file_health.restored()
             self._note.compared()
@@ -697,22 +739,11 @@ class HostedNode(Calls):
     def term(self) -> int:
         return self._driver.term
 
-    @property
-    def protocol_used(self) -> int:
-        return self._applier.state.protocol
-
-    @property
-    def lineage(self) -> bytes:
-        return self._applier.state.base.lineage
-
     def alone(self) -> bool:
         if self.view.waiting:
             return False
         members = self.view.members
         return members.by_address.keys() == {self.config.address} if members.index else is_alone(self.config)
-
-    def oldest_snapshot(self) -> Snapshot | None:
-        return None if self._backends is None else self._backends.oldest_snapshot()
 
     def claim_lease(self, claim: bytes, who: str, nowait: bool) -> None:
         self._driver.call(lambda: self._leader_client.claim(claim, who, nowait=nowait))
@@ -740,11 +771,15 @@ class HostedNode(Calls):
             )
             self._driver.call(self._health.fail, reason)
             self._driver.call(self._driver.fail, reason)
-            if self._backends is not None and self.reopens:
-                with suppress(RuntimeError):  # without a thread, the backends try again later
-                    self._backends.reopener.schedule()
+            if self.reopens:
+                self._reopen_later()
 
     def distrust(self, reason: str, index: int | None = None) -> None:
+        """Mark the node's database file as untrustworthy ("suspect"), which stops the node's reads and writes.
+
+        If a comparison with other members showed that the file differs, ``index`` is the log index of that
+        comparison.
+        """
         if self.failed is None:
             self._file_health.distrust(reason, index, applied=self._applied.index, digest=self._applier.state.digest)
 

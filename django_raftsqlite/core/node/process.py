@@ -29,14 +29,13 @@ from .api import (
     Moved,
     NeedsDryRun,
     NodeConfig,
-    Renewed,
     Urgency,
 )
 from .attach.lease_page import PageReader
 from .backends import Backends, left
 from .cluster.staleness import REFRESH_SHARE
 from .exactly_once import Origin, RequestSender
-from .messages.locks import ANY_TABLE, Access, LockAnswer, LockCall, Owner
+from .messages.locks import ANY_TABLE, Access, LockAnswer, LockCall, Owner, Renewed
 from .rows.renewals import Renewals
 from .start.clock_file import host_time, wait_for_log_time
 from .status_types import NodeStatus
@@ -63,7 +62,7 @@ class ProcessNode:
         self.config = config
         self._backends = Backends(config) if backends is None else backends
         self.request_sender = RequestSender(config, self._backends)
-        self.watcher = WriteLockWatcher(self._backends)
+        self.watcher = WriteLockWatcher(self._next_to_yield)
         self.views = self._backends.views
         self.admission = AdmissionControl()
         self.renewals = Renewals(self._renew_row_locks)
@@ -244,6 +243,11 @@ class ProcessNode:
         except HostLost:  # the wait for the next host begins only now
             answer = self._call(ask, timeout)
         return LockAnswer.decode(answer)
+
+    def _next_to_yield(self, watcher: str, seconds: float) -> str:
+        return self._backends.call_idempotent(
+            lambda backend, left: backend.next_to_yield(watcher, timeout=left), monotonic() + seconds
+        )
 
     def _renew_row_locks(self, owners: Sequence[Owner], term: int, seconds: float) -> Renewed:
         return self.backend().renew_row_locks(owners, term, timeout=seconds)

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from ..common.protocols import OLDEST
 from ..raft.driver import RaftDriver
-from .interfaces import Host, NodePart, Tick
+from .interfaces import NodePart, Tick
 from .messages.members import MemberReport
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ class Protocol(NodePart):
 
     address: str
     supported: tuple[int, int]
-    host: Host
+    applied_version: Callable[[], int]
     raft: RaftDriver
     member_reports: MemberReports
     leader: Leader
@@ -43,7 +43,7 @@ class Protocol(NodePart):
     @property
     def used(self) -> int:
         """The version that the cluster uses. Any thread may read this property."""
-        return self.host.protocol_used
+        return self.applied_version()
 
     def tick(self, tick: Tick) -> None:
         """On the leader, raise the cluster's version to the newest that all members support."""

@@ -16,7 +16,7 @@ from .cluster.health import Health
 from .cluster.leader_client import LeaderClient
 from .integrity.note import FileNote
 from .integrity.start_gate import ReadGate, StartGate, election_seconds, is_receiving
-from .interfaces import Host, NodePart, Tick
+from .interfaces import NodePart, Tick
 from .telemetry.clocks import DeadlineClock
 
 NEW = (
@@ -54,7 +54,7 @@ class Serving(NodePart):
     and starve the pages that only read. A sent request is never abandoned early, since its outcome would be unknown.
 
     The loop thread calls :meth:`begin`, :meth:`on_view`, :meth:`tick` and :meth:`availability`. Any thread may call
-    the others. ``unavailable`` builds the error for a given text.
+    the others. ``unavailable`` builds the error for a given text. ``failed()`` is why the node stopped, or None.
     """
 
     config: NodeConfig
@@ -62,7 +62,7 @@ class Serving(NodePart):
     leader_client: LeaderClient
     applier: Applier
     note: FileNote
-    host: Host
+    failed: Callable[[], str | None]
     health: Health
     clock: DeadlineClock
     unavailable: Callable[[str], Unavailable]
@@ -71,7 +71,7 @@ class Serving(NodePart):
     def __post_init__(self) -> None:
         self._read_gate = ReadGate(self.note, self.applier.applied)
         self.start_gate = StartGate(
-            self.driver, self.leader_client, self.applier.applied, self.note, takes_over=self.takes_over
+            self.driver, self.leader_client.barrier, self.applier.applied, self.note, takes_over=self.takes_over
         )
         self._had_leader = False
         self._outage: Outage | None = Outage(self.clock.now(), inf, quorum=False)
@@ -205,4 +205,4 @@ class Serving(NodePart):
         )
 
     def _cannot_apply(self) -> bool:
-        return self.host.failed is not None or self.applier.stuck is not None
+        return self.failed() is not None or self.applier.stuck is not None

@@ -13,10 +13,11 @@ from ..common.clock import monotonic
 from ..common.interruptions import Condition, raise_if_interruption
 from ..common.shortages import outlives_shortages, start_thread
 from ..exceptions import OperationalError
-from .backends import RETRY_SECONDS, Backends
 
 POLL_SECONDS = 0.5
 """The timeout of one long poll, which asks the host whether a transaction should yield."""
+
+RETRY_SECONDS = 0.05
 
 DELAY_SECONDS = 0.1
 """The age at which a transaction that does not yield within milliseconds is worth a poll."""
@@ -28,11 +29,13 @@ class WriteLockWatcher:
     Each such transaction's callback runs in a new thread. A transaction passes this object's ``id`` to the host when
     it begins. The polling thread runs only while transactions are watched, and the host answers a poll early only
     when other transactions wait. All methods are thread-safe.
+
+    ``poll(id, seconds)`` waits that long for the host to name a transaction that should yield.
     """
 
-    def __init__(self, backends: Backends) -> None:
+    def __init__(self, poll: Callable[[str, float], str]) -> None:
         self.id = ""
-        self._backends = backends
+        self._poll = poll
         self._mutex = Condition()
         self._watched: dict[str, tuple[Callable[[], object], float]] = {}  # with the time at which polls begin
         self._thread: threading.Thread | None = None
@@ -73,9 +76,7 @@ class WriteLockWatcher:
     def _run(self) -> None:
         while self._await_need():
             try:
-                transaction = self._backends.call_idempotent(
-                    lambda backend, left: backend.next_to_yield(self.id, timeout=left), monotonic() + POLL_SECONDS
-                )
+                transaction = self._poll(self.id, POLL_SECONDS)
             except OperationalError:  # without a host, no transaction has the write lock
                 time.sleep(RETRY_SECONDS)
                 continue

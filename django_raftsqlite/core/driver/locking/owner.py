@@ -76,7 +76,7 @@ def still_locked(holder: str) -> LeaseTimeout:
 
 
 class RowLocks:
-    """The locks that one transaction holds. The class implements :class:`~...node.api.LockOwner`.
+    """The locks that one transaction holds. The class implements :class:`~...node.rows.renewals.LockOwner`.
 
     While the transaction has the write lease, nobody else gets a lock. It then takes free rows without asking, and
     those locks are *unreported* until :meth:`flush`. It never waits then, but gets RowLocked.

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 import apsw
 
@@ -22,7 +22,8 @@ from ...common.memory import HeapTrimmer
 from ...common.priority import PRIORITY
 from ...common.shortages import PAUSE_SECONDS, is_shortage, log_shortage, start_thread
 from ...raft.storage.abort_records import Verdict
-from ...sqlite.entry import Base
+from ...sqlite.determinism.connections import Snapshot
+from ...sqlite.entry import Base, Outcome, RequestId
 from ...sqlite.errors import Distrust, NodeFault, NotBatchable
 from ...sqlite.file.clean_stop import FileIdentity
 from ...sqlite.file.copying import Layout
@@ -33,13 +34,12 @@ from ...sqlite.replay.locks import Locks
 from ...sqlite.replay.machine import StateMachine
 from ...sqlite.tables import Archive, State
 from ..integrity.divergence import Digests
-from ..interfaces import Host, Outcomes
 from ..telemetry.metrics import Metrics
 from ..threads import Applied, Stopped
 from .attempts import NO_POSITION, Attempts
 from .checkpoints import Checkpoints
 from .confirmation import Confirmation, OtherResult, Unconfirmed
-from .file_guard import FileGuard
+from .file_guard import FileGuard, FileListener
 from .reserve import Reserve
 from .speculation import WriterArbiter
 from .stuck import Backoff, Stuck
@@ -128,6 +128,31 @@ class RetryApply:
 Task = deque[Committed] | Callable[[], object] | RetryApply | None
 
 
+Outcomes = list[tuple[RequestId, Outcome]]
+
+
+class ApplyListener(Protocol):
+    """What :class:`Applier` tells the hosted node, on the thread that applies. No method waits for a thread."""
+
+    def settle(self, outcomes: Outcomes) -> None:
+        """Pass the outcomes of an applied entry to the waiting requests."""
+
+    def on_stuck_changed(self, stuck: Stuck | None) -> None:
+        """Handle a failed attempt to apply a log entry. ``stuck`` is None when the node can apply entries again."""
+
+    def on_aborted(self, abort: Abort) -> None:
+        """Handle an entry that was applied without one of its requests, which the cluster had aborted."""
+
+    def on_verify(self, verification: bytes, index: int) -> None:
+        """Start hashing the database for a comparison between members, as log entry ``index`` orders."""
+
+    def on_protocol(self, version: int) -> None:
+        """Handle the cluster's switch to this protocol version."""
+
+    def fail(self, reason: str, *, reopens: bool = False) -> None:
+        """Stop the hosted node. With ``reopens``, the cause is a shortage, and the node is opened anew."""
+
+
 class Applier:
     """The owner of the state machine and the apply thread, which applies committed entries in order.
 
@@ -154,11 +179,13 @@ class Applier:
 
     def __init__(
         self,
-        host: Host,
+        listener: ApplyListener,
         machine: StateMachine,
         arbiter: WriterArbiter,
         *,
         name: str,
+        file_listener: FileListener,
+        oldest_snapshot: Callable[[], Snapshot | None],
         attempts: Attempts,
         reserve: Reserve,
         metrics: Metrics,
@@ -167,7 +194,7 @@ class Applier:
         halted: bool = False,
     ) -> None:
         """Set up the applier. If ``halted`` is true, no entry is applied until the untrusted file is replaced."""
-        self._host = host
+        self._listener = listener
         self._metrics = metrics
         self._machine = machine
         self._arbiter = arbiter
@@ -182,12 +209,19 @@ class Applier:
         self._working = threading.Lock()
         self._brief_from = 0
         self._put_off: deque[Committed] = deque()
-        self.guard = FileGuard(host, machine, arbiter, applier=self, halted=halted)
+        self.guard = FileGuard(file_listener, machine, arbiter, applier=self, halted=halted)
         self.confirmation = Confirmation(build, machine)
         self.on_publish: Callable[[], object] = lambda: None
         self._unconfirmed = False  # the first waiting entry lacks its digest
-        self.installer = Installer(host, machine, arbiter, self.guard, applier=self)
-        self._checkpoints = Checkpoints(machine.file, arbiter, wal_limit, name=name, host=host, applier=self)
+        self.installer = Installer(listener, machine, arbiter, self.guard, applier=self)
+        self._checkpoints = Checkpoints(
+            machine.file,
+            arbiter,
+            wal_limit,
+            name=name,
+            oldest_snapshot=oldest_snapshot,
+            entries_wait=lambda: self.busy,
+        )
         self._collected: deque[Committed] = deque()
         self._singly_until = attempts.index  # an entry that crashed a process is applied outside a batch
         # Only the loop thread updates "in", and only the holder of _working updates "out", so no update is lost.
@@ -428,7 +462,9 @@ class Applier:
                 self._reserve.make()
                 self._work()
         except Exception as error:
-            self._host.fail(f"the thread that applies log entries has ended: {error!r}", reopens=is_shortage(error))
+            self._listener.fail(
+                f"the thread that applies log entries has ended: {error!r}", reopens=is_shortage(error)
+            )
             raise
         finally:
             PRIORITY.end_work()
@@ -613,7 +649,7 @@ class Applier:
         self.stuck = Stuck(index, statement, reason, since, tries, work, cause, isinstance(error, HeldBack))
         if isinstance(error, OtherResult):
             self.confirmation.on_difference(self.stuck)
-        self._host.on_stuck_changed(self.stuck)
+        self._listener.on_stuck_changed(self.stuck)
 
     def _clear_stuck(self) -> None:
         """Record that the node is no longer stuck at an entry.
@@ -622,7 +658,7 @@ class Applier:
         and still have a request refused.
         """
         if self.stuck is not None:
-            self._host.on_stuck_changed(None)
+            self._listener.on_stuck_changed(None)
             self.stuck = None
             self.promised = 0
             self._maintaining = True
@@ -644,7 +680,7 @@ class Applier:
         replaced an untrusted file, so the applier is no longer halted.
         """
         machine = self._machine
-        self._host.on_protocol(machine.protocol)
+        self._listener.on_protocol(machine.protocol)
         self.digests.clear()
         self.refresh_state()
         while self._put_off and self._put_off[0][0] <= machine.applied_index:
@@ -733,7 +769,7 @@ class Applier:
         # This may be a later entry's digest, if a batch that reported an error was in fact committed.
         self.digests.add(self._machine.applied_index, self._machine.digest)
         for abort in aborts.values():
-            self._host.on_aborted(abort)
+            self._listener.on_aborted(abort)
         if aborts:
             self._reserve.make()
         self._publish(index, outcomes)
@@ -749,13 +785,13 @@ class Applier:
         elif counts["parted"] != machine.parted:
             counts = {**counts, "parted": machine.parted}
         if machine.protocol != self.state.protocol:
-            self._host.on_protocol(machine.protocol)
+            self._listener.on_protocol(machine.protocol)
         self.state = AppliedState(machine.applied_index, machine.base, machine.digest, counts, machine.protocol)
         self._clear_stuck()
         self.applied.advance(index)
         for verification in machine.verifications:
-            self._host.on_verify(verification, index)
-        self._host.settle(outcomes)
+            self._listener.on_verify(verification, index)
+        self._listener.settle(outcomes)
         self.on_publish()
 
     def _until_it_works(self, index: int, term: int, payload: bytes, aborts: Mapping[int, Abort]) -> Outcomes:
@@ -790,7 +826,7 @@ class Installer:
     :meth:`install` is called on the loop thread. The work is done on the apply thread.
     """
 
-    host: Host
+    listener: ApplyListener
     machine: StateMachine
     arbiter: WriterArbiter
     guard: FileGuard
@@ -829,12 +865,12 @@ class Installer:
                     guard.halted = True
                     logger.exception("the copy %s cannot be installed", copy)
                     reason = f"a copy of another node's database could not be installed: {error}"
-                    self.host.fail(reason, reopens=is_shortage(error))
+                    self.listener.fail(reason, reopens=is_shortage(error))
                     return
         if problem is None:
             self.applier.continue_after_copy(resync=resync)
         done(problem)
-        self.host.settle([])
+        self.listener.settle([])
 
     def _write(self, copy: Path, *, resync: bool) -> None:
         indexes.fit_snapshot(copy, self.machine.file.registrars, self.applier.confirmation.build)

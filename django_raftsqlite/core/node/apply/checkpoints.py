@@ -4,23 +4,20 @@ from __future__ import annotations
 
 import logging
 import time
+from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import apsw
 
 from ...common.clock import monotonic
 from ...common.disks import free_bytes
+from ...sqlite.determinism.connections import Snapshot
 from ...sqlite.errors import ForeignWrite, LostWrite
 from ...sqlite.file.database_file import DatabaseFile
 from ...sqlite.text import shortened
 from ..cluster.lease import WriteLockRequest
-from ..interfaces import Host
 from .old_readers import FAR_ABOVE
 from .speculation import WriterArbiter
-
-if TYPE_CHECKING:
-    from .applier import Applier
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -57,13 +54,23 @@ class Checkpoints:
     failure, and not at all while the same old reader blocks the checkpoint. A transaction on the speculative
     connection is interrupted and run again, but only once: if the WAL is then full again, the transaction's own
     changes exceed the limit.
+
+    ``oldest_snapshot()`` is this process's longest-running read transaction. ``entries_wait()`` says whether log
+    entries wait to be applied.
     """
 
     def __init__(
-        self, file: DatabaseFile, arbiter: WriterArbiter, limit: int, *, name: str, host: Host, applier: Applier
+        self,
+        file: DatabaseFile,
+        arbiter: WriterArbiter,
+        limit: int,
+        *,
+        name: str,
+        oldest_snapshot: Callable[[], Snapshot | None],
+        entries_wait: Callable[[], bool],
     ) -> None:
-        self._host = host
-        self._applier = applier
+        self._oldest_snapshot = oldest_snapshot
+        self._entries_wait = entries_wait
         self._file = file
         self._arbiter = arbiter
         self._configured_limit = limit
@@ -171,7 +178,7 @@ class Checkpoints:
             def keep_waiting() -> bool:
                 time.sleep(POLL_SECONDS)
                 waited = monotonic() - began
-                return waited < (wait_seconds if self._applier.busy else max(wait_seconds, IDLE_WAIT_SECONDS))
+                return waited < (wait_seconds if self._entries_wait() else max(wait_seconds, IDLE_WAIT_SECONDS))
 
             return self._file.empty_wal(keep_waiting)
 
@@ -201,7 +208,7 @@ class Checkpoints:
         if self._fills():
             assert self._interrupted is not None
             return f"the current transaction alone exceeds the limit: {self._interrupted.what}"
-        oldest = self._host.oldest_snapshot()
+        oldest = self._oldest_snapshot()
         if oldest is not None and (age := monotonic() - oldest.since) >= WARN_AFTER_SECONDS:
             return f"this process reads a state that is {age:.0f} s old: {shortened(oldest.reader)}"
         return (

@@ -5,22 +5,56 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import apsw
 
 from ...sqlite.errors import Distrust, ForeignWrite, NodeFault
+from ...sqlite.file.checksums import Expected
 from ...sqlite.file.copying import NoSpace
 from ...sqlite.replay.indexes import rebuild_or_log
 from ...sqlite.replay.machine import StateMachine
-from ..interfaces import Host
 from ..threads import Stopped, call_and_wait
 from .speculation import WriterArbiter
 
-if TYPE_CHECKING:
-    from .applier import Applier
-
 logger = logging.getLogger("django_raftsqlite.node")
+
+
+class FileListener(Protocol):
+    """What :class:`FileGuard` asks of the hosted node, and tells it, on the apply thread."""
+
+    def alone(self) -> bool:
+        """Return whether there is no other member."""
+
+    def expect_file(self, expected: Expected | None) -> bool:
+        """Record for the next start which pages the file lacks, if any. Return False if the node's folder is gone."""
+
+    def on_wrong_file(self, error: Distrust) -> None:
+        """Handle the discovery that the database file cannot be trusted.
+
+        Nothing more is applied until the file is replaced by another member's copy.
+        """
+
+    def on_renewed(self) -> None:
+        """Reopen all readers, and a node that had stopped, because the files were written anew."""
+
+    def on_touched(self, reason: str) -> None:
+        """Have the members compare their content, because this node cannot tell whether its own has changed."""
+
+    def on_adopted(self, reason: str, index: int) -> None:
+        """Handle another program's changes to the database file, which this single-node cluster has accepted."""
+
+
+class ApplyThread(Protocol):
+    """What :class:`FileGuard` needs of the applier, whose thread it shares."""
+
+    closing: bool
+
+    def call(self, job: Callable[[], object]) -> None:
+        """Queue ``job`` for the apply thread. Any thread."""
+
+    def refresh_state(self) -> None:
+        """Publish the database's state, which has changed in some other way than by a log entry."""
 
 
 class FileGuard:
@@ -35,9 +69,15 @@ class FileGuard:
     """
 
     def __init__(
-        self, host: Host, machine: StateMachine, arbiter: WriterArbiter, *, applier: Applier, halted: bool
+        self,
+        listener: FileListener,
+        machine: StateMachine,
+        arbiter: WriterArbiter,
+        *,
+        applier: ApplyThread,
+        halted: bool,
     ) -> None:
-        self._host = host
+        self._listener = listener
         self._machine = machine
         self._file = machine.file
         self._arbiter = arbiter
@@ -51,7 +91,7 @@ class FileGuard:
         self._file.watch.check()
         if self._file.watch.unsure:
             self._file.watch.unsure = False
-            self._host.on_touched(f"another program may have written to {self._file.path.name}")
+            self._listener.on_touched(f"another program may have written to {self._file.path.name}")
 
     def confirm(self, go_on: Callable[[], object], *, resyncs: int) -> None:
         """Wait until the apply thread confirms that no other program has changed the data that the caller read.
@@ -104,10 +144,10 @@ class FileGuard:
                 if self.renew():
                     logger.warning("%s. The content is unchanged, so the node continues", error)
                     return
-            elif self._host.alone() and self._adopt(str(error)):
+            elif self._listener.alone() and self._adopt(str(error)):
                 return
         self.halted = True
-        self._host.on_wrong_file(error)
+        self._listener.on_wrong_file(error)
 
     def is_overwritten(self) -> bool:
         """Return whether the main file has other content than it should, or cannot be read."""
@@ -120,8 +160,8 @@ class FileGuard:
         self.awaits_file = False
         try:
             expected = self._file.watch.find_mismatch()
-            if not self._host.expect_file(expected) or expected is not None:
-                self.awaits_file = self._host.alone()
+            if not self._listener.expect_file(expected) or expected is not None:
+                self.awaits_file = self._listener.alone()
                 return False
             with (
                 self._arbiter.apply(),
@@ -130,10 +170,10 @@ class FileGuard:
                 self._machine.replacer.renew()
         except (apsw.Error, OSError, NodeFault, NoSpace) as error:
             logger.warning("the files of %s cannot be written anew: %s", self._file.path, error)
-            self.awaits_file = isinstance(error, NoSpace) and self._host.alone()
+            self.awaits_file = isinstance(error, NoSpace) and self._listener.alone()
             return False
         self.resyncs += 1
-        self._host.on_renewed()
+        self._listener.on_renewed()
         return True
 
     def _adopt(self, reason: str) -> bool:
@@ -150,7 +190,7 @@ class FileGuard:
             logger.exception("what another program wrote to %s cannot be adopted", machine.path)
             return False
         self._applier.refresh_state()
-        self._host.on_adopted(reason, machine.applied_index)
+        self._listener.on_adopted(reason, machine.applied_index)
         return True
 
     def replaced(self) -> None:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from ...common.interruptions import on_interruption
 from ...exceptions import LeaseTimeout, OperationalError, Unavailable
@@ -17,12 +17,22 @@ from ..cluster.transactions import COMMITTED, ROLLED_BACK, UNKNOWN, Transactions
 from ..requests import Request
 from .speculation import WriterArbiter
 
-if TYPE_CHECKING:
-    from ..calls import Calls
-
 SQLITE_CONSTRAINT_FOREIGNKEY = 787
 
 _ENDS = {Status.DONE: COMMITTED, Status.REFUSED: UNKNOWN}
+
+
+class SessionCalls(Protocol):
+    """The operations of the hosted node that a :class:`LocalSession` uses, on the caller's thread."""
+
+    def commit(self, request: Request, *, timeout: float, sent: Callable[[], None]) -> Outcome:
+        """Send the COMMIT to the leader, call ``sent`` once it is queued, and wait for the outcome."""
+
+    def abandon(self, write_lock: WriteLockRequest, how: str) -> None:
+        """End the request for the write lock. ``how`` is its outcome, in words."""
+
+    def left_for_writer(self) -> Callable[[], float]:
+        """Start the timeout of a wait for SQLite's writer. Return a function for the remaining seconds."""
 
 
 class LocalSession:
@@ -40,7 +50,7 @@ class LocalSession:
         write_lock: WriteLockRequest,
         pragmas: Mapping[str, int],
         *,
-        calls: Calls,
+        calls: SessionCalls,
         transactions: Transactions,
     ) -> None:
         self._calls = calls

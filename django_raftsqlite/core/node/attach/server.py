@@ -27,7 +27,7 @@ from . import wire
 
 if TYPE_CHECKING:
     from ..apply.session import LocalSession
-    from ..host import HostedNode
+    from ..calls import Calls
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -50,7 +50,7 @@ class AttachServer:
     rolled back when the connection ends for any reason.
     """
 
-    def __init__(self, host: HostedNode) -> None:
+    def __init__(self, host: Calls) -> None:
         self._host = host
         self._stop_accepting: contextlib.ExitStack | None = None
         self._mutex = threading.Lock()
@@ -139,7 +139,7 @@ class _Connection:
     ``pid`` is the process id that the client reported, or 0 for a client that only inspects the node.
     """
 
-    def __init__(self, server: AttachServer, host: HostedNode, sock: socket.socket) -> None:
+    def __init__(self, server: AttachServer, host: Calls, sock: socket.socket) -> None:
         self._host = host
         self._socket = sock
         self._session: LocalSession | None = None

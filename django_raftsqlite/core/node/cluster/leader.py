@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Mapping
-from typing import TYPE_CHECKING
 
 import msgpack
 
@@ -14,11 +13,11 @@ from ...common.timing import RECLAIM_SECONDS
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ...sqlite.entry import Entry, Item, ItemKind, encode_entry
-from ..interfaces import Host
 from ..messages.locks import ANY_TABLE, Access
 from ..messages.members import (
     Barrier,
     BarrierAnswer,
+    FromLeader,
     LeaseGranted,
     LeaseHeartbeat,
     LeaseHeld,
@@ -38,9 +37,6 @@ from .health import Health
 from .leader_locks import LeaderLocks
 from .responsiveness import Responsiveness
 from .sequencer import LOCK_TICK, Lease, QueuedItem, Refusal, Sequencer
-
-if TYPE_CHECKING:
-    from .leader_client import LeaderClient
 
 IDLE_VERSIONS = 10_000
 IDLE_MILLISECONDS = 3_600_000
@@ -67,6 +63,8 @@ class Leader:
     transaction has read under the lease could change. The wait is short, because safety does not depend on it.
 
     - ``view`` is kept up to date by :class:`~.leader_client.LeaderClient`.
+    - ``answer(member, message)`` sends a message to a member, which may be this one.
+    - ``may_propose()`` is false while new entries must wait.
     - ``stopped`` means that no more entries are proposed.
     - ``hurries`` means that this node needs the followers' digests, so they must learn of each commit at once.
     - ``health`` suspends proposals while this node is stuck.
@@ -78,18 +76,21 @@ class Leader:
 
     def __init__(
         self,
-        host: Host,
         raft: RaftDriver,
-        leader_client: LeaderClient,
+        answer: Callable[[str, FromLeader], bool],
         health: Health,
         *,
         lease_timeout: float | None,
         deadline_clock: DeadlineClock,
         log_time: LogTime,
         hint_file: HintFile,
+        may_propose: Callable[[], bool],
+        applied_lineage: Callable[[], bytes],
+        protocol_used: Callable[[], int],
     ) -> None:
-        self._host = host
-        self._leader_client = leader_client
+        self._may_propose = may_propose
+        self._protocol_used = protocol_used
+        self._answer = answer
         self._deadline_clock = deadline_clock
         self._log_time = log_time
         self._raft = raft
@@ -101,7 +102,7 @@ class Leader:
         self._revokes = lease_timeout is not None
         self._responsiveness = Responsiveness(raft)
         self.sequencer = Sequencer()
-        self.row_locks = LeaderLocks(host, raft, self.sequencer, leader_client.answer, hint_file)
+        self.row_locks = LeaderLocks(raft, self.sequencer, answer, hint_file, applied_lineage)
         self.view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
         self.stopped = self.hurries = False
         self._health = health
@@ -288,7 +289,7 @@ class Leader:
         while True:
             self.sequencer.pass_over(self._lags)
             self.row_locks.store_counters()
-            if self._in_flight or self._health.stuck is not None or not self._host.may_propose():
+            if self._in_flight or self._health.stuck is not None or not self._may_propose():
                 return
             batch, solo = self.sequencer.next_batch(commits_alone=commits_alone)
             if not batch:
@@ -302,7 +303,7 @@ class Leader:
 
     def _append(self, items: list[Item], batch: list[QueuedItem], *, solo: bool) -> bool:
         self._time = max(self._time, self._log_time.now())
-        wall = time.time_ns() // 1_000_000 if self._host.protocol_used >= CLOCK_SINCE else 0
+        wall = time.time_ns() // 1_000_000 if self._protocol_used() >= CLOCK_SINCE else 0
         place = self._raft.propose(encode_entry(Entry(self._time, tuple(items), solo, wall)))
         if place is None:
             return False
@@ -325,7 +326,7 @@ class Leader:
         if self.row_locks.manager.table.holders:
             message["has_locks"] = True
         self._raft.awaited_by(lease.source)
-        if not self._leader_client.answer(lease.source, message):
+        if not self._answer(lease.source, message):
             self.sequencer.release(lease.id)
 
     def _may_enter(self, write: QueuedItem) -> bool:
@@ -340,16 +341,16 @@ class Leader:
             run = holder.run(monotonic())
             nowait = any(waiting.nowait for waiting in self.sequencer.waiting())
             message = LeaseWanted(type="node.wanted", lease=holder.id, run=run, nowait=nowait)
-            self._leader_client.answer(holder.source, message | {"locks": True} if holder.urged else message)
+            self._answer(holder.source, message | {"locks": True} if holder.urged else message)
             self._announce_holder(holder)
 
     def _announce_holder(self, holder: Lease) -> None:
         for waiting in self.sequencer.waiting():
-            self._leader_client.answer(waiting.source, LeaseHeld(type="node.held", who=holder.who))
+            self._answer(waiting.source, LeaseHeld(type="node.held", who=holder.who))
 
     def _refuse(self, refusal: Refusal) -> None:
         if refusal.source:
-            self._leader_client.answer(
+            self._answer(
                 refusal.source,
                 Refused(type="node.refused", subject=refusal.subject, reason=refusal.reason, text=refusal.text),
             )
@@ -425,7 +426,7 @@ class Leader:
             self._refuse(refusal)
         holder = self.sequencer.holder
         if holder is not None and holder.notified and holder.source != peer:
-            self._leader_client.answer(peer, LeaseHeld(type="node.held", who=holder.who))
+            self._answer(peer, LeaseHeld(type="node.held", who=holder.who))
         self.dispatch()
 
     def on_resent(self, peer: str, message: Resent) -> None:
@@ -483,7 +484,7 @@ class Leader:
             if asks and (lease := self._raft.grant_read_lease(peer, message["raft_term"])) is not None:
                 reply["lease"] = lease
             self._raft.awaited_by(peer)
-            self._leader_client.answer(peer, reply)
+            self._answer(peer, reply)
 
         if self.view.role != "leader":
             answer(None)

@@ -16,7 +16,7 @@ from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ...sqlite.entry import ItemKind, RequestId
 from ...sqlite.replay.wellformed import check_item
-from ..interfaces import Host, NodePart, Tick
+from ..interfaces import NodePart, Tick
 from ..messages.locks import ANY_TABLE, Action
 from ..messages.members import (
     Barrier,
@@ -97,7 +97,6 @@ class LeaderClient(NodePart):
     def __init__(
         self,
         address: str,
-        host: Host,
         raft: RaftDriver,
         requests: Requests,
         lease: LeaseQueue,
@@ -109,8 +108,12 @@ class LeaderClient(NodePart):
         health: Health,
         read_lease: ReadLeaseClient,
         hint_file: HintFile,
+        release_lease: Callable[[bytes], None],
+        may_propose: Callable[[], bool],
+        applied_lineage: Callable[[], bytes],
+        protocol_used: Callable[[], int],
     ) -> None:
-        self._host = host
+        self._release_lease = release_lease
         self._applied = applied
         self._deadline_clock = deadline_clock
         self._address = address
@@ -136,14 +139,16 @@ class LeaderClient(NodePart):
         self._session = 0  # incremented whenever the leader or the session to the leader changes
         self._view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
         self.leader = Leader(
-            host,
             raft,
-            self,
+            self.answer,
             health,
             lease_timeout=lease_timeout,
             deadline_clock=deadline_clock,
             log_time=log_time,
             hint_file=hint_file,
+            may_propose=may_propose,
+            applied_lineage=applied_lineage,
+            protocol_used=protocol_used,
         )
         self.row_locks = LockClient(self._to_leader)
         self._handlers: dict[str, Callable[[str, Any], None]] = {
@@ -330,7 +335,7 @@ class LeaderClient(NodePart):
                 self._end_claim()
             self._resend()
             for claim in tuple(self._unreleased):
-                self._host.release_lease(claim)  # through the host, so that it overtakes no COMMIT
+                self._release_lease(claim)  # through the host, so that it overtakes no COMMIT
             if view.leader is not None:
                 self._to_leader(self.row_locks.on_leader(view.term))
         early, self._early = self._early, []
@@ -460,7 +465,7 @@ class LeaderClient(NodePart):
         self._barrier_sent = monotonic()
         self._barrier_session = self._session
         # Send Raft's own term: the view's may be older than a vote of this member.
-        message = Barrier(type="node.barrier", number=self._barrier_number, raft_term=self._host.term)
+        message = Barrier(type="node.barrier", number=self._barrier_number, raft_term=self._raft.term)
         if self._read_lease.asks:
             message["lease"] = True
         if not self._to_leader(message):

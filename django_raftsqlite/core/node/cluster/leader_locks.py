@@ -12,7 +12,6 @@ from ...raft.driver import RaftDriver
 from ...sqlite.entry import Item, ItemKind
 from ...sqlite.lock_modes import EVERYTHING
 from ...sqlite.replay.write_sets import lock_state_item
-from ..interfaces import Host
 from ..messages.locks import LockCall, Reply
 from ..messages.members import FromLeader, Resent, RowsAnswer, RowsCall, RowsHint, RowsRenewal
 from ..rows.hints import HintFile, encode_hints
@@ -33,13 +32,13 @@ class LeaderLocks:
 
     def __init__(
         self,
-        host: Host,
         raft: RaftDriver,
         sequencer: Sequencer,
         answer: Callable[[str, FromLeader], bool],
         hint_file: HintFile,
+        applied_lineage: Callable[[], bytes],
     ) -> None:
-        self._host = host
+        self._applied_lineage = applied_lineage
         self._raft = raft
         self._sequencer = sequencer
         self._answer = answer
@@ -59,7 +58,7 @@ class LeaderLocks:
         self.manager = LockManager(term, self._raft.view.last_index, term and self._raft.payload_term)
         self._unreported = set()
         self._informed = frozenset()
-        self._lineage = self._host.lineage
+        self._lineage = self._applied_lineage()
         if term:
             hinted_in, hints = self._hint_file.load()
             hints = [hint for hint in hints if hint[0].lineage == self._lineage]
@@ -112,7 +111,7 @@ class LeaderLocks:
     def _follow_host(self) -> None:
         before, self._ticked = self._ticked, monotonic()
         self.manager.now += min(self._ticked - before, MAX_STEP_SECONDS)
-        if (lineage := self._host.lineage) != self._lineage:
+        if (lineage := self._applied_lineage()) != self._lineage:
             self.manager.end_lineage(self._lineage)
             self._lineage = lineage
 

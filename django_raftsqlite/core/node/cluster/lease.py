@@ -10,12 +10,12 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from math import inf
 from operator import attrgetter
+from typing import Protocol
 
 from ...common.clock import monotonic
 from ...exceptions import LeaseTimeout
 from ...sqlite.text import shortened
 from ..api import NOBODY, UNLIMITED, Author, Ended, LockTimeouts, Yields
-from ..interfaces import Host
 from ..telemetry.metrics import Utilization
 from ..threads import Applied, Latch
 from .health import RequestRefused
@@ -121,6 +121,29 @@ class WriteLockRequest(Latch[int | RequestRefused]):
         return f"{self.who}, for {monotonic() - self.began:.1f} s: {self.what}"
 
 
+class LeaseHost(Protocol):
+    """What :class:`LeaseQueue` asks of the hosted node, on any thread. No method waits for a thread.
+
+    These calls and COMMITs reach the loop thread in the order in which they were made.
+    """
+
+    @property
+    def term(self) -> int:
+        """The newest term that this member has seen."""
+
+    def claim_lease(self, claim: bytes, who: str, nowait: bool) -> None:
+        """Request the write lease from the leader, under the id ``claim``. ``who`` describes the transaction."""
+
+    def release_lease(self, claim: bytes) -> None:
+        """Release the write lease, after first sending any COMMITs that are still queued under it."""
+
+    def defer_lease(self, claim: bytes, index: int) -> None:
+        """Let other nodes use the write lease until this node has caught up to log index ``index``."""
+
+    def interrupt(self, write_lock: WriteLockRequest) -> None:
+        """Stop the statement of a transaction that has lost the write lock."""
+
+
 class LeaseQueue:
     """This node's queue of transactions that wait for the write lease, in order of arrival.
 
@@ -140,7 +163,10 @@ class LeaseQueue:
     """
 
     def __init__(
-        self, host: Host, held: Callable[[float], object] = lambda _seconds: None, lease_timeout: float | None = None
+        self,
+        host: LeaseHost,
+        held: Callable[[float], object] = lambda _seconds: None,
+        lease_timeout: float | None = None,
     ) -> None:
         """Create the queue.
 

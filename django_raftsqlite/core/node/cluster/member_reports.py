@@ -8,7 +8,7 @@ from ...common.clock import monotonic
 from ...common.timing import REPORT_INTERVAL_SECONDS
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
-from ..interfaces import Host, NodePart, Tick
+from ..interfaces import NodePart, Tick
 from ..messages.locks import Wait
 from ..messages.members import MemberReport, ProgressReport
 from ..telemetry.clocks import Clocks
@@ -19,14 +19,16 @@ from .health import Health
 class MemberReports(NodePart):
     """The sender of this node's reports, and the store of the other members' reports. Owned by the loop thread.
 
-    ``latest`` holds each member's last report, however old.
+    ``progress()`` builds this node's report. ``latest`` holds each member's last report, however old.
     """
 
     prefix = "node.progress"
 
-    def __init__(self, address: str, host: Host, raft: RaftDriver, health: Health, clocks: Clocks) -> None:
+    def __init__(
+        self, address: str, progress: Callable[[], MemberReport], raft: RaftDriver, health: Health, clocks: Clocks
+    ) -> None:
         self._address = address
-        self._host = host
+        self._progress = progress
         self._raft = raft
         self._health = health
         self._clocks = clocks
@@ -63,7 +65,7 @@ class MemberReports(NodePart):
     def announce(self) -> None:
         """Send this node's report to the connected members."""
         self._reported_at = monotonic()
-        report = self._host.progress()
+        report = self._progress()
         self._lacking = report.get("lacking") or ()
         for peer in self._view.connected:
             self._raft.send(peer, {"type": "node.progress", **report, **self._clocks.stamp(peer)})

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from ...common.protocols import READ_LEASES_SINCE
 from ...raft.driver import RaftDriver
-from ..interfaces import Host
 from ..messages.members import BarrierAnswer
 
 if TYPE_CHECKING:
@@ -23,8 +22,8 @@ class ReadLeaseClient:
     ``wanted`` makes the next barrier ask, and ``renew`` must start such a barrier. Owned by the loop thread.
     """
 
-    def __init__(self, host: Host, driver: RaftDriver, page: PageWriter) -> None:
-        self._host = host
+    def __init__(self, protocol_used: Callable[[], int], driver: RaftDriver, page: PageWriter) -> None:
+        self._protocol_used = protocol_used
         self._driver = driver
         self._page = page
         self.renew: Callable[[], object] = lambda: None
@@ -33,7 +32,7 @@ class ReadLeaseClient:
 
     def begin_barrier(self, *, healthy: bool) -> None:
         """Decide whether the barrier that is about to be sent for the first time asks for a lease."""
-        self._asking = self.wanted and healthy and self._host.protocol_used >= READ_LEASES_SINCE
+        self._asking = self.wanted and healthy and self._protocol_used() >= READ_LEASES_SINCE
         self.wanted = False
         if self._asking:
             self._ever_asked = True

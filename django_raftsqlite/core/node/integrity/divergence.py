@@ -11,7 +11,7 @@ from math import inf
 from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
-from ..interfaces import Host, NodePart, Tick
+from ..interfaces import NodePart, Tick
 from ..messages.members import DigestVote, MemberReport
 from .suspect import FileHealth
 
@@ -84,15 +84,23 @@ class Divergence(NodePart):
     than half of all voters agree, the other members become suspect, even the leader. Without such a majority (two
     members, or three with one down), there is no way to know which member is wrong. A guess could destroy the only
     correct copy, and stopping both members would turn a difference in one row into an outage. So both members
-    continue, and both report the difference. Owned by the loop thread.
+    continue, and both report the difference.
+
+    ``distrust(reason, index)`` makes this node suspect. Owned by the loop thread.
     """
 
     prefix = "node.diverged_"
 
     def __init__(
-        self, address: str, digests: Digests, *, host: Host, raft: RaftDriver, file_health: FileHealth
+        self,
+        address: str,
+        digests: Digests,
+        *,
+        distrust: Callable[[str, int], None],
+        raft: RaftDriver,
+        file_health: FileHealth,
     ) -> None:
-        self._host = host
+        self._distrust = distrust
         self._raft = raft
         self._file_health = file_health
         self._address = address
@@ -152,7 +160,7 @@ class Divergence(NodePart):
             case "node.diverged_accuse":
                 # Check the digest again: this node may have replaced its database since the leader sent the message.
                 if peer == view.leader and mine is not None and mine != message["digest"]:
-                    self._host.distrust(str(message["reason"]), index)
+                    self._distrust(str(message["reason"]), index)
             case "node.diverged_undecided":
                 if peer == view.leader and mine is not None and mine != message["digest"]:
                     self._differ(peer, index)
@@ -201,7 +209,7 @@ class Divergence(NodePart):
                 continue
             reason = f"its content after log entry {vote.index} differs from that of {' and '.join(agreeing)}"
             if peer == self._address:
-                self._host.distrust(reason, vote.index)
+                self._distrust(reason, vote.index)
             elif heard.get(peer, {}).get("suspect") is None:
                 logger.error("%s is suspect: %s", peer, reason)
                 self._raft.send(

@@ -5,16 +5,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from math import inf
-from typing import TYPE_CHECKING
 
 from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ..threads import Applied
 from .note import FileNote
-
-if TYPE_CHECKING:
-    from ..cluster.leader_client import LeaderClient
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -91,15 +87,23 @@ class StartGate:
     since local reads need no quorum. The exception is a node that began empty and has never caught up, since it has
     no data to read. (:class:`ReadGate` is separate, and never opens for lack of a leader.)
 
+    ``barrier(done)`` asks the leader for its commit index.
+
     ``takes_over`` means that this process was attached to the previous host, and has already been reading. The gate
     then starts open. Any thread may call :meth:`wait`; the other methods are for the loop thread.
     """
 
     def __init__(
-        self, raft: RaftDriver, leader_client: LeaderClient, applied: Applied, note: FileNote, *, takes_over: bool
+        self,
+        raft: RaftDriver,
+        barrier: Callable[[Callable[[int | None], None]], None],
+        applied: Applied,
+        note: FileNote,
+        *,
+        takes_over: bool,
     ) -> None:
         self._raft = raft
-        self._leader_client = leader_client
+        self._barrier = barrier
         self._applied = applied
         self._note = note
         self._waived = takes_over
@@ -130,7 +134,7 @@ class StartGate:
         """Request the commit index when the first leader becomes known."""
         if view.leader is not None and not self._requested:
             self._requested = True
-            self._leader_client.barrier(self._on_committed)
+            self._barrier(self._on_committed)
 
     def tick(self, view: RaftView) -> None:
         """Open the gate if the node has caught up, or if no leader has been known for too long."""

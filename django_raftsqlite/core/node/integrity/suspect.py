@@ -13,13 +13,13 @@ import threading
 import time
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Protocol
 
 from ...common import files
 from ...common.clock import monotonic
 from ...exceptions import Unavailable
 from ..api import NodeConfig
 from ..events import Events
-from ..interfaces import Host
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -158,6 +158,22 @@ def gone(reason: str) -> Unavailable:
     )
 
 
+class FileHealthHost(Protocol):
+    """What :class:`FileHealth` asks of the hosted node, on any thread. No method waits for a thread."""
+
+    def alone(self) -> bool:
+        """Return whether there is no other member."""
+
+    def fail(self, reason: str) -> None:
+        """Stop the hosted node."""
+
+    def stop_applying(self) -> None:
+        """Stop applying the log once the current entry is finished."""
+
+    def on_suspect(self, reason: str) -> None:
+        """Refuse requests and hand leadership over, because the database file has been marked as untrustworthy."""
+
+
 class FileHealth:
     """The hosting process's record of whether the database file is suspect. Only :meth:`restored` ends a suspicion.
 
@@ -169,7 +185,7 @@ class FileHealth:
     observers. The node fails instead if there is no other member to copy from, or if the marker cannot be written.
     """
 
-    def __init__(self, config: NodeConfig, host: Host, events: Events) -> None:
+    def __init__(self, config: NodeConfig, host: FileHealthHost, events: Events) -> None:
         self._host = host
         self._events = events
         self._config = config

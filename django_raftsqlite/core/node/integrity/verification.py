@@ -6,7 +6,7 @@ import logging
 import os
 import sys
 import threading
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -17,7 +17,7 @@ from ...raft.driver import RaftDriver
 from ...sqlite.determinism.connections import SQLiteConnection
 from ...sqlite.file.content import Content, hash_content
 from ...sqlite.replay.machine import StateMachine
-from ..interfaces import Host, NodePart, Tick
+from ..interfaces import NodePart, Tick
 from ..messages.members import MemberReport, WrongContent
 from ..threads import Stopped, Worker
 from .divergence import majority
@@ -43,12 +43,22 @@ class Verification(NodePart):
 
     The continuous comparison in :mod:`.divergence` detects writes that had different results on different members. A
     verification also detects content that changed without a write, such as a damaged page.
+
+    ``distrust(reason, index)`` makes this node suspect.
     """
 
     prefix = "node.verified_"
 
-    def __init__(self, address: str, host: Host, driver: RaftDriver, machine: StateMachine, *, name: str) -> None:
-        self._host = host
+    def __init__(
+        self,
+        address: str,
+        driver: RaftDriver,
+        machine: StateMachine,
+        *,
+        name: str,
+        distrust: Callable[[str, int], None],
+    ) -> None:
+        self._distrust = distrust
         self._driver = driver
         self._machine = machine
         self._address = address
@@ -132,7 +142,7 @@ class Verification(NodePart):
             if problem:
                 reason += f" ({problem})"
             if member == self._address:
-                self._host.distrust(reason, mine["index"])
+                self._distrust(reason, mine["index"])
             else:
                 logger.error("%s is suspect: %s", member, reason)
                 self._driver.send(
@@ -145,7 +155,7 @@ class Verification(NodePart):
         if peer != self._driver.view.leader or mine is None or mine["id"] != message["id"]:
             return
         if mine["digest"] is not None and mine["digest"] != message["digest"]:
-            self._host.distrust(str(message["reason"]), mine["index"])
+            self._distrust(str(message["reason"]), mine["index"])
 
     def forget(self) -> None:
         """Discard the latest result and cancel a running verification, because the database has been replaced."""
@@ -174,9 +184,17 @@ class StartupComparison(NodePart):
     """
 
     def __init__(
-        self, address: str, note: FileNote, verification: Verification, *, host: Host, file_health: FileHealth
+        self,
+        address: str,
+        note: FileNote,
+        verification: Verification,
+        *,
+        file_health: FileHealth,
+        order_verification: Callable[[], None],
+        distrust: Callable[[str, int], None],
     ) -> None:
-        self._host = host
+        self._order_verification = order_verification
+        self._distrust = distrust
         self._file_health = file_health
         self._address = address
         self._note = note
@@ -209,7 +227,7 @@ class StartupComparison(NodePart):
         if mine is None or _hashed_different_states(mine, results):
             if view.leader is not None and monotonic() >= self._next:
                 self._next = monotonic() + ORDER_INTERVAL_SECONDS
-                self._host.order_verification()
+                self._order_verification()
             return
         if mine["digest"] is not None:
             self._judge(touched, mine, results, tick)
@@ -227,7 +245,7 @@ class StartupComparison(NodePart):
             if right is None and pending and self._awaits_results(mine["id"]):
                 return  # the file of the member that answered first may be the damaged one
             than = ", ".join(sorted(sure or digests))
-            self._host.distrust(f"{touched}, and its content differs from that of {than}", mine["index"])
+            self._distrust(f"{touched}, and its content differs from that of {than}", mine["index"])
         elif view.members.voters <= {*digests, self._address} and not self._reported:
             self._reported = True
             other = min(digests)

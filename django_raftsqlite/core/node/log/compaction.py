@@ -6,16 +6,12 @@ import logging
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ..apply.applier import Applier
 from ..threads import Stopped, Worker
-
-if TYPE_CHECKING:
-    from .retention import Maintenance
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -90,7 +86,7 @@ class Compaction:
     size: int
     worker: Worker
     applier: Applier
-    maintenance: Maintenance
+    held: Callable[[], list[Hold]]
 
     def __post_init__(self) -> None:
         self._problem = ""
@@ -139,7 +135,7 @@ class Compaction:
         index = view.last_index - self.entries
         if size > limit:
             index = max(index, self.log.index_beyond(size - limit))
-        for hold in self.maintenance.held():
+        for hold in self.held():
             if hold.index >= view.first_index and size <= min(FAR * self.size + hold.worth, FAR * self.disk_limit):
                 index = min(index, hold.index)
         if index <= view.first_index:
@@ -154,7 +150,7 @@ class Compaction:
             self._synced(0, result)
         else:
             # Collect the holds only now, since the sync may have taken a long time.
-            held = [hold.index for hold in self.maintenance.held() if hold.index >= first_index]
+            held = [hold.index for hold in self.held() if hold.index >= first_index]
             outcome = Truncation(result, max(first_index, min([result, *held])))
             self._synced(outcome.first_index, result)
         for request in requests:

@@ -19,7 +19,7 @@ from ..apply.applier import Applier
 from ..cluster.leader import Leader
 from ..cluster.member_reports import MemberReports
 from ..integrity.suspect import FileHealth
-from ..interfaces import Host, NodePart, Tick
+from ..interfaces import NodePart, Tick
 from ..messages.members import SnapshotMessage
 from ..threads import Stopped, Worker
 from .archive import Archiver
@@ -36,7 +36,8 @@ class Maintenance(NodePart):
     """The part of a node that truncates the log, and sends and receives snapshots. A worker thread does the disk I/O.
 
     While the database file is suspect, the log is not truncated and no copy is made. Entries that ``archiver`` has
-    yet to archive are kept.
+    yet to archive are kept. ``distrust(reason)`` makes the node suspect. ``on_installed(resync)`` is called once a
+    copy has replaced the content; ``resync`` means that the old file could not be trusted.
 
     Loop thread, except for :meth:`start`, :meth:`stop` and :meth:`close`.
     """
@@ -44,13 +45,14 @@ class Maintenance(NodePart):
     prefix = "node.snapshot_"
 
     config: NodeConfig
-    host: Host
     driver: RaftDriver
     member_reports: MemberReports
     applier: Applier
     leader: Leader
     file_health: FileHealth
     archiver: Archiver | None
+    distrust: Callable[[str], None]
+    on_installed: Callable[[bool], None]
 
     def __post_init__(self) -> None:
         config = self.config
@@ -64,7 +66,7 @@ class Maintenance(NodePart):
             size=config.log_bytes,
             worker=worker,
             applier=applier,
-            maintenance=self,
+            held=self.held,
         )
         self._source = SnapshotSource(
             config.folder,
@@ -73,18 +75,18 @@ class Maintenance(NodePart):
             driver=driver,
             applier=applier,
             leader=self.leader,
-            maintenance=self,
+            make_copy=self.make_copy,
         )
         self._target = SnapshotTarget(
             config.folder,
             mode=config.mode,
             layout=applier.layout,
             worker=worker,
-            host=self.host,
             driver=driver,
-            maintenance=self,
+            installer=self,
+            distrust=self.distrust,
         )
-        self.comparison = SuspectComparison(config, driver, applier, self.file_health, self)
+        self.comparison = SuspectComparison(config, driver, applier, self.file_health, worker, installer=self)
 
     def start(self) -> None:
         """Start the worker thread."""
@@ -220,7 +222,7 @@ class Maintenance(NodePart):
             if error is None:
                 self.driver.installed(index, term)
                 self._target.layout = self.applier.layout
-                self.host.on_installed(resync)
+                self.on_installed(resync)
             else:
                 self.driver.install_failed()
             done(error)

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ...common.clock import monotonic
 from ...raft.config import RaftView
@@ -25,9 +25,6 @@ from ..cluster.leader import Leader
 from ..messages.members import MemberReport, SnapshotChunk, SnapshotGone, SnapshotOffer, SnapshotRequest
 from ..threads import Stopped, Worker
 from .compaction import Hold
-
-if TYPE_CHECKING:
-    from .retention import Maintenance
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -112,7 +109,7 @@ class SnapshotSource:
     driver: RaftDriver
     applier: Applier
     leader: Leader
-    maintenance: Maintenance
+    make_copy: Callable[[Path, Callable[[], object]], Copied]
 
     def __post_init__(self) -> None:
         self._path = self.folder / NAME
@@ -269,7 +266,7 @@ class SnapshotSource:
 
         def make() -> Copy:
             self._path.unlink(missing_ok=True)
-            copied = self.maintenance.make_copy(self._path, self.worker.check_stopping)
+            copied = self.make_copy(self._path, self.worker.check_stopping)
             descriptor = os.open(self._path, os.O_RDONLY | os.O_CLOEXEC)
             try:
                 return Copy(digest_of(descriptor, self.worker.check_stopping), copied, descriptor, 0.0)

@@ -6,23 +6,20 @@ import logging
 import os
 import re
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from ...common import files
 from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ...sqlite.file.copying import Layout, NoSpace, need_space
-from ..interfaces import Host
 from ..messages.members import SnapshotChunk, SnapshotGone, SnapshotOffer, SnapshotRequest
 from ..threads import Stopped, Worker
 from .snapshot_source import LARGEST_PART, PART, digest_of
-
-if TYPE_CHECKING:
-    from .retention import Maintenance
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -78,6 +75,19 @@ class Transfer:
     linked: bool = True
 
 
+class CopyInstaller(Protocol):
+    """The part that decides which copies of the database this node can use, and installs them. Loop thread."""
+
+    @property
+    def useful_from(self) -> int:
+        """The lowest log index that a copy must have reached."""
+
+    def install(
+        self, copy: Path, index: int, term: int, members: bytes, done: Callable[[Exception | None], None]
+    ) -> None:
+        """Replace the database file's content by the copy, and call ``done`` with None or with the error."""
+
+
 @dataclass(eq=False, repr=False)
 class SnapshotTarget:
     """The receiver of snapshots, which takes one offered copy at a time, and resumes after reconnects and restarts.
@@ -96,9 +106,9 @@ class SnapshotTarget:
     mode: int
     layout: Layout
     worker: Worker
-    host: Host
     driver: RaftDriver
-    maintenance: Maintenance
+    installer: CopyInstaller
+    distrust: Callable[[str], None]
 
     def __post_init__(self) -> None:
         self._transfer: Transfer | None = None
@@ -132,7 +142,7 @@ class SnapshotTarget:
         index = int(message["index"])
         transfer = self._transfer
         members = bytes(message["members"])
-        if peer != view.leader or index < self.maintenance.useful_from or not members:
+        if peer != view.leader or index < self.installer.useful_from or not members:
             return
         members += bytes(message["terms"])
         if transfer is not None:
@@ -148,7 +158,7 @@ class SnapshotTarget:
                 f"{peer} sends a copy with pages of {layout.page_size} bytes in {layout.encoding}, and this node's "
                 f"file has pages of {self.layout.page_size} bytes in {self.layout.encoding}: it cannot be installed"
             )
-            self.host.distrust(str(self.problem))
+            self.distrust(str(self.problem))
             return
         id_ = bytes(message["id"])
         size = int(message["size"])
@@ -193,7 +203,7 @@ class SnapshotTarget:
         elif not transfer.linked or now - max(transfer.heard, transfer.retried) > STALL_SECONDS:
             transfer.linked = True
             self._request_again(transfer)
-        if transfer.index < self.maintenance.useful_from:
+        if transfer.index < self.installer.useful_from:
             self._end(transfer, keep=False)  # this node has caught up through the log
         elif now - transfer.heard > SOURCE_TIMEOUT_SECONDS:
             self._end(transfer, keep=True)
@@ -202,7 +212,7 @@ class SnapshotTarget:
 
     def _remove_outdated(self) -> None:
         for path, index in list(self._kept.items()):
-            if index < self.maintenance.useful_from:
+            if index < self.installer.useful_from:
                 del self._kept[path]
                 self.worker.run(path.unlink, lambda _: None)
 
@@ -320,7 +330,7 @@ class SnapshotTarget:
                 self._end(transfer, keep=False)
             else:
                 transfer.phase = "installing"
-                self.maintenance.install(
+                self.installer.install(
                     transfer.path,
                     transfer.index,
                     transfer.term,

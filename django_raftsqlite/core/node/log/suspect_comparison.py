@@ -9,7 +9,6 @@ from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING
 
 from ...common.clock import monotonic
 from ...raft.config import RaftView
@@ -25,10 +24,8 @@ from ..apply.applier import Applier
 from ..integrity.divergence import majority
 from ..integrity.suspect import FileHealth
 from ..messages.members import MemberReport
-from ..threads import Stopped, call_and_wait
-
-if TYPE_CHECKING:
-    from .retention import Maintenance
+from ..threads import Stopped, Worker, call_and_wait
+from .snapshot_target import CopyInstaller
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -49,7 +46,8 @@ class SuspectComparison:
     driver: RaftDriver
     applier: Applier
     file_health: FileHealth
-    maintenance: Maintenance
+    worker: Worker
+    installer: CopyInstaller
 
     def __post_init__(self) -> None:
         self._copy = self.config.folder / "compared.sqlite3"
@@ -64,14 +62,12 @@ class SuspectComparison:
         address = self.config.address
         members = view.members
         wants = {peer: report.get("wants") for peer, report in heard.items() if report.get("suspect")}
-        wants[address] = (
-            self.maintenance.useful_from if self.file_health.wants_copy() and self.driver.halted else None
-        )
+        wants[address] = self.installer.useful_from if self.file_health.wants_copy() and self.driver.halted else None
         index = max(self.driver.newest_payload, *(wants.get(each) or inf for each in {address, *members.by_address}))
         if self.result is None:
             if index <= view.commit_index:
                 self._next = inf
-                self.maintenance.worker.run(partial(self._hash_at, int(index)), self._done)
+                self.worker.run(partial(self._hash_at, int(index)), self._done)
         elif self.result[0] != index:
             self._done(None)
         elif self._majority_agrees(self.result, view, heard):
@@ -89,13 +85,13 @@ class SuspectComparison:
         self._next = inf
         driver.note_unlogged(index)  # the same edit may have been made everywhere
         members = driver.members_at(index) + driver.terms_at(index)
-        self.maintenance.install(self._copy, index, driver.entries(index, index, 0)[0][1], members, self._done)
+        self.installer.install(self._copy, index, driver.entries(index, index, 0)[0][1], members, self._done)
 
     def _done(self, result: tuple[int, bytes] | Exception | None) -> None:
         self.result = result if isinstance(result, tuple) else None
         self._next = 0.0
         if self.result is None:
-            self.maintenance.worker.run(self._discard, lambda _: None)
+            self.worker.run(self._discard, lambda _: None)
         if isinstance(result, Exception) and not isinstance(result, Stopped):
             self._next = monotonic() + RETRY_SECONDS
             logger.error("all members are suspect, and %s cannot be used: %s", self.config.name, result)
@@ -132,5 +128,5 @@ class SuspectComparison:
         return index, content.digest
 
     def _go_on(self) -> None:
-        if self.maintenance.worker.stopping or self.file_health.suspect is None:
+        if self.worker.stopping or self.file_health.suspect is None:
             raise Stopped

@@ -22,6 +22,9 @@ WORK_UNIT = 100
 """The unit of an :class:`Owner`'s ``work``. It is coarse, so that small transactions rank alike in a deadlock."""
 EXPIRED = "its row locks expired while its process was stalled or cut off"
 
+Renewed = tuple[int, Sequence[tuple[str, Sequence[Any]]]]
+"""The leader's term, and the name of each owner that has lost its locks, with the lock manager's answer."""
+
 
 class Owner(NamedTuple):
     """The transaction that owns some row locks. ``name`` is unique, and is never used again after their release.

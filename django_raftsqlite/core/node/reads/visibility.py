@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from math import inf
 
 from ...common.clock import monotonic
+from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ...raft.members import Members
 from ...sqlite.replay.machine import StateMachine
@@ -18,7 +19,7 @@ from ..apply.applier import Applier
 from ..attach.lease_page import PageWriter
 from ..cluster.member_reports import MemberReports
 from ..integrity.note import FileNote
-from ..interfaces import Host, NodePart, Tick
+from ..interfaces import NodePart, Tick
 from ..messages.members import VisibleAnswer, VisibleRequest
 
 STALL_SECONDS = 0.05
@@ -41,19 +42,22 @@ class _Round:
 class Visibility(NodePart):
     """The part that reports this node's visible index, and collects the other members' for reads that wait.
 
+    ``view()`` is the Raft state that the node has last been given. ``alone()`` says that there is no other member.
+
     Any thread may call :meth:`wait` and :meth:`may_pass`; a race on ``_stalled`` only changes when a read asks. All
     else belongs to the loop thread.
     """
 
     prefix = "node.visible"
 
-    host: Host
     driver: RaftDriver
     machine: StateMachine
     applier: Applier
     note: FileNote
     page: PageWriter
     member_reports: MemberReports
+    view: Callable[[], RaftView]
+    alone: Callable[[], bool]
 
     def __post_init__(self) -> None:
         self._applied = self.applier.applied
@@ -93,7 +97,7 @@ class Visibility(NodePart):
 
     def may_pass(self, index: float) -> bool:
         """Return whether all members can be asked, and none has reported that it applied the entry ``index``."""
-        view = self.host.view
+        view = self.view()
         reports = self.member_reports.latest
         return all(
             peer in view.connected and reports.get(peer, {}).get("applied", 0) < index
@@ -167,7 +171,7 @@ class Visibility(NodePart):
         """Let all processes read without asking while this node is the only member, and its file is complete."""
         if self.applier.guard.halted:
             self.page.show_alone(False)
-        elif not self.page.alone and self.host.alone():
+        elif not self.page.alone and self.alone():
             members = self._settled_members()
             if members is not None and len(members.all) == 1 and self._own_index() <= self._applied.index:
                 self.driver.read_lease.on_other_member = lambda: self.page.show_alone(False)

@@ -5,15 +5,31 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Sequence
+from typing import Protocol
 
 from ...common.clock import monotonic
 from ...common.shortages import outlives_shortages, start_thread
 from ...common.timing import ROW_LOCK_RENEW_SECONDS
 from ...exceptions import Error
-from ..api import LockOwner, Renewed
-from ..messages.locks import LockAnswer, Owner
+from ..messages.locks import LockAnswer, Owner, Renewed
 
 RETRY_SECONDS = 0.05
+
+
+class LockOwner(Protocol):
+    """A transaction's row locks, as the thread that renews them sees them."""
+
+    def describe(self) -> Owner:
+        """Describe the transaction."""
+
+    def report(self, term: int) -> None:
+        """Report the locks to the leader of ``term``, unless it knows them. Raises OperationalError."""
+
+    def lose(self, answer: LockAnswer) -> None:
+        """Note that the locks are lost."""
+
+    def release(self) -> None:
+        """Release the locks, and wait a moment for that. Never raises."""
 
 
 class Renewals:

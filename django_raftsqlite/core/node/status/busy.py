@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from ..apply.applier import Applier, Applying
 from ..cluster.leader import Leader
 from ..cluster.member_reports import MemberReports
-from ..interfaces import Host
 
 
 @dataclass(eq=False, repr=False)
@@ -17,17 +17,17 @@ class Busy:
     Such an operation is applying a slow entry, or sending a large transaction. Any thread may use this object.
     """
 
-    host: Host
     applier: Applier
     member_reports: MemberReports
     leader: Leader
+    last_index: Callable[[], int]
 
     def here(self) -> Applying | None:
         """Return the long operation in progress on this node, or None."""
         applying = self.applier.applying()
         if applying is None and (sending := self.leader.long_commit()) is not None:
             seconds, who = sending
-            applying = Applying(self.host.view.last_index, seconds, f"a large transaction of {who}")
+            applying = Applying(self.last_index(), seconds, f"a large transaction of {who}")
         return applying
 
     def anywhere(self) -> Applying | None:

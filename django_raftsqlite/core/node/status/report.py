@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any, cast
 
@@ -13,6 +13,7 @@ from ...common.timing import RECENT_SECONDS
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ...raft.members import Member, Role
+from ...sqlite.determinism.connections import Snapshot
 from ...sqlite.determinism.stemmer import stemmer_version
 from ...sqlite.lock_modes import HASHED
 from ...sqlite.text import target_table
@@ -30,7 +31,6 @@ from ..integrity.divergence import Divergence
 from ..integrity.note import FileNote
 from ..integrity.suspect import FileHealth
 from ..integrity.verification import Verification
-from ..interfaces import Host
 from ..log.archive import Archiver
 from ..log.retention import Maintenance
 from ..messages.locks import Wait
@@ -80,7 +80,9 @@ class Report:
     agreement: Agreement
     aborts: Aborts
     preference: Preference
-    host: Host
+    failed: Callable[[], str | None]
+    log_full: Callable[[], bool]
+    oldest_snapshot: Callable[[], Snapshot | None]
 
     def status(self) -> NodeStatus:
         """Return the node's status."""
@@ -101,9 +103,9 @@ class Report:
             "node": self.config.address,
             "name": str(self.config.name),
             "role": self._role(view),
-            "reason": self.host.failed or view.reason,
+            "reason": self.failed() or view.reason,
             "removed": self.driver.removed is not None,
-            "log_full": self.host.view.log_full,
+            "log_full": self.log_full(),
             "suspect": self.file_health.suspect,
             "stuck": self._stuck(),
             "undecided": self.aborts.undecided(view),
@@ -178,7 +180,7 @@ class Report:
 
     def _snapshot_age(self) -> float | None:
         """Return the age in seconds of the oldest SQLite read snapshot that is open in this process, or None."""
-        oldest = self.host.oldest_snapshot()
+        oldest = self.oldest_snapshot()
         return None if oldest is None else round(monotonic() - oldest.since, 3)
 
     def at_work(self) -> str | None:
@@ -203,7 +205,7 @@ class Report:
         return {self.config.address: self.transactions.to_report(), **others}
 
     def _role(self, view: RaftView) -> str:
-        if self.host.failed:
+        if self.failed():
             return "failed"
         me = view.members.get(self.config.address)
         if view.waiting or (me is None and view.role == "follower"):
@@ -258,7 +260,7 @@ class Report:
             "applied": applied,
             "version": state.base.version,
             "digest": state.digest.hex(),
-            "failed": self.host.failed,
+            "failed": self.failed(),
             "suspect": self.file_health.suspect,
             "stuck": self._stuck(),
             "abort": self.aborts.blocked_entry,

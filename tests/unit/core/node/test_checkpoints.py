@@ -9,7 +9,6 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
-from types import SimpleNamespace
 
 import apsw
 import pytest
@@ -46,8 +45,8 @@ class Rig:
             self.arbiter,
             LIMIT,
             name="db.sqlite3",
-            host=SimpleNamespace(oldest_snapshot=lambda: self.oldest),
-            applier=self,
+            oldest_snapshot=lambda: self.oldest,
+            entries_wait=lambda: self.busy,
         )
 
     def clock(self) -> float:

@@ -37,9 +37,7 @@ class Log:
             size=1_000_000,
             worker=SimpleNamespace(run=lambda job, done: self.jobs.append((job, done))),
             applier=SimpleNamespace(sync=lambda: self.on_disk),
-            maintenance=SimpleNamespace(
-                held=lambda: [hold if isinstance(hold, Hold) else Hold(hold) for hold in self.held]
-            ),
+            held=lambda: [hold if isinstance(hold, Hold) else Hold(hold) for hold in self.held],
         )
 
     @property

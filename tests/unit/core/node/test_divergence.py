@@ -38,7 +38,9 @@ class Member:
         self.undecided: list[str] = []
         self._cluster = cluster
         self.health = SimpleNamespace(suspect=None, undecided=lambda member, *_: self.undecided.append(member))
-        self.divergence = Divergence(address, self.digests, raft=self, host=self, file_health=self.health)
+        self.divergence = Divergence(
+            address, self.digests, raft=self, distrust=self.distrust, file_health=self.health
+        )
 
     @property
     def view(self) -> RaftView:

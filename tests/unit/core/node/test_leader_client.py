@@ -41,7 +41,6 @@ class Port:
     """One member's host and consensus layer, reduced to what the core and the lease queue ask of them."""
 
     term = payload_term = 0
-    lineage = b""
 
     def __init__(self, cluster: ScriptedCores, address: str) -> None:
         self.cluster = cluster
@@ -51,15 +50,8 @@ class Port:
         self.has_quorum_contact = True
         self.awaited: dict[str, int] = {}
 
-    @property
-    def protocol_used(self) -> int:
-        return self.cluster.protocol
-
     def progress(self) -> Message:
         return {}
-
-    def may_propose(self) -> bool:
-        return True
 
     def claim_lease(self, claim: bytes, who: str, nowait: bool) -> None:
         self.cluster.calls.append(partial(self.cluster.cores[self.address].claim, claim, who, nowait=nowait))
@@ -126,11 +118,12 @@ class ScriptedCores:
         )
         set_time(Staleness, boottime=lambda: self.now)
         self.health = {a: Health() for a in MEMBERS}
-        self.reports = {a: MemberReports(a, port, port, self.health[a], Clocks()) for a, port in self.ports.items()}
+        self.reports = {
+            a: MemberReports(a, port.progress, port, self.health[a], Clocks()) for a, port in self.ports.items()
+        }
         self.cores = {
             a: LeaderClient(
                 a,
-                self.ports[a],
                 self.ports[a],
                 self.requests[a],
                 self.turns[a],
@@ -139,8 +132,12 @@ class ScriptedCores:
                 log_time=LogTime(lambda: int(self.now * 1000)),
                 deadline_clock=DeadlineClock(0.0),
                 health=self.health[a],
-                read_lease=ReadLeaseClient(self.ports[a], Mock(), Mock()),
+                read_lease=ReadLeaseClient(lambda: self.protocol, Mock(), Mock()),
                 hint_file=Mock(data=b"", load=lambda: (0, [])),
+                release_lease=self.ports[a].release_lease,
+                may_propose=lambda: True,
+                applied_lineage=lambda: b"",
+                protocol_used=lambda: self.protocol,
             )
             for a in MEMBERS
         }

@@ -15,16 +15,16 @@ from django_raftsqlite.core.node.cluster.health import RequestRefused
 from django_raftsqlite.core.node.cluster.lease import (
     UNUSABLE_LEASE_SECONDS,
     Behind,
+    LeaseHost,
     LeaseQueue,
     WriteLockRequest,
     take_write_lock,
 )
-from django_raftsqlite.core.node.interfaces import Host
 from django_raftsqlite.core.node.threads import Applied
 from tests.support.clocks import set_time
 
 
-class Leader(Host):
+class Leader(LeaseHost):
     """What the lease queue says to the leader, and its answers."""
 
     term = 1
@@ -294,7 +294,7 @@ def test_a_transaction_that_waits_again_keeps_its_place_and_begins_with_what_the
 FOREVER = 1000.0
 
 
-class PromptLeader(Host):
+class PromptLeader(LeaseHost):
     """Grants the lease from the next index of ``indexes`` on, at once, and says that others wait."""
 
     term = 0
@@ -373,7 +373,7 @@ def test_a_waiter_learns_that_the_write_lock_is_refused_or_not_granted_in_time(l
     assert take_write_lock(turns, write_lock("first"), Applied(7), lambda: 0.0) is None
     turns.refused(leader.asked[0], "failed", "its disk is full")
 
-    class Refusing(Host):
+    class Refusing(LeaseHost):
         def claim_lease(self, claim: bytes, who: str, nowait: bool) -> None:
             threading.Thread(target=lambda: refusing.refused(claim, "failed", "its disk is full")).start()
 

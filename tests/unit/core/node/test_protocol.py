@@ -25,11 +25,9 @@ class Leader:
         self.raised: list[int] = []
         self.expected: list[int] = []
         self.members = members
-        self.protocol = Protocol("a:1", speaks, self, self, SimpleNamespace(recent=lambda: self.heard), leader=self)
-
-    @property
-    def protocol_used(self) -> int:
-        return self.used
+        self.protocol = Protocol(
+            "a:1", speaks, lambda: self.used, self, SimpleNamespace(recent=lambda: self.heard), leader=self
+        )
 
     @property
     def view(self) -> SimpleNamespace:

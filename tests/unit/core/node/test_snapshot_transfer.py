@@ -60,7 +60,7 @@ class World:
             driver=leader,
             applier=leader,
             leader=SimpleNamespace(expire_parts=self._advance),
-            maintenance=SimpleNamespace(make_copy=self._make),
+            make_copy=self._make,
         )
         self.folder = folder
         self.lacking = [f"member{number}" for number in range(count)]
@@ -80,9 +80,9 @@ class World:
             mode=0o600,
             layout=LAYOUT,
             worker=Inline(),
-            host=parts,
             driver=parts,
-            maintenance=parts,
+            installer=parts,
+            distrust=parts.distrust,
         )
 
     def _make(self, path: Path, go_on: Callable[[], None]) -> Copied:

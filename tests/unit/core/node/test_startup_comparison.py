@@ -37,7 +37,8 @@ class Node:
             "a",
             note,
             self.verification,  # type: ignore[arg-type]
-            host=self,
+            order_verification=self.order_verification,
+            distrust=self.distrust,
             file_health=SimpleNamespace(undecided=lambda member, _reason, _index: self.undecided.append(member)),
         )
         self.view = RaftView(
@@ -143,7 +144,7 @@ def test_neither_the_leader_nor_raft_verify_compares_results_at_different_log_in
     node = Node("abc")
     results = {name: {"id": "1", "index": 5, "digest": b"earlier", "problem": None} for name in "abc"}
     results["a"] |= {"index": 7, "digest": b"later"}
-    verification = Verification("a", node, None, None, name="db")
+    verification = Verification("a", None, None, name="db", distrust=node.distrust)
     verification.latest = results["a"]
     verification.tick(Tick(replace(node.view, role="leader"), {name: {"verified": results[name]} for name in "bc"}))
     assert node.accused == []

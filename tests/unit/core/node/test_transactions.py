@@ -7,15 +7,14 @@ from unittest.mock import Mock
 import pytest
 
 from django_raftsqlite.core.node.api import Author, Ended, Moved
-from django_raftsqlite.core.node.cluster.lease import LeaseQueue, WriteLockRequest
+from django_raftsqlite.core.node.cluster.lease import LeaseHost, LeaseQueue, WriteLockRequest
 from django_raftsqlite.core.node.cluster.transactions import COMMITTED, REMEMBERED, ROLLED_BACK, Transactions
-from django_raftsqlite.core.node.interfaces import Host
 from django_raftsqlite.core.node.rows.lock_client import LockClient
 
 
 @pytest.fixture
 def turns() -> LeaseQueue:
-    return LeaseQueue(Mock(Host, term=0))
+    return LeaseQueue(Mock(LeaseHost, term=0))
 
 
 @pytest.fixture
