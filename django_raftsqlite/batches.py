@@ -20,7 +20,7 @@ from django.utils.asyncio import async_unsafe
 from .backend.configuration import configure
 from .backend.consistency import AliasUsage, user_session
 from .backend.gateway import Fence, Gateway, Result, batches, gateway, traits
-from .backend.gateway.batches import OUTAGES, TOLD_EVERY, count_dropped
+from .backend.gateway.batches import OUTAGES, count_dropped
 from .backend.gateway.connections import has_node, in_own_transaction, runs_first
 from .backend.placeholders import driver_style
 from .backend.postgresql.agreement import check_queued, check_write
@@ -29,15 +29,12 @@ from .core import exceptions as driver
 from .core.common.interruptions import raise_if_interruption
 
 __all__ = [
-    "OUTAGES",
     "SHOWN",
-    "TOLD_EVERY",
     "Answer",
     "Failed",
     "Result",
     "Statement",
     "code_of",
-    "count_dropped",
     "execute",
     "flush",
     "send",

@@ -17,7 +17,7 @@ from ..core.driver.freshness import LEVELS, LOCAL, Freshness, Level, SeenState
 from ..core.node.api import NodeConfig
 from .retrying import note_commit
 
-__all__ = ["LEVELS", "AliasUsage", "UserSession", "before_read", "reads", "used_databases", "user_session"]
+__all__ = ["AliasUsage", "UserSession", "before_read", "reads", "used_databases", "user_session"]
 
 
 class _Setting(NamedTuple):

@@ -12,7 +12,7 @@ from ..core.sqlite.service_tables import COMPANION, DERIVED
 from ..core.sqlite.sql.create_table import clauses_of, columns_of, joined
 from ..core.sqlite.tables import PREFIX as OWN_TABLES
 
-__all__ = ["OWN_TABLES", "DatabaseIntrospection"]
+__all__ = ["DatabaseIntrospection"]
 
 
 class DatabaseIntrospection(SQLiteDatabaseIntrospection):

@@ -22,7 +22,7 @@ from django_raftsqlite import (
     Unavailable,
     reads,
 )
-from django_raftsqlite.backend.consistency import LEVELS, Level
+from django_raftsqlite.core.driver.freshness import LEVELS, Level
 from tests.support.history import Append, Audit, Outcome, Read, Recorder, Step, Transfer
 
 from .keys import NOTE, keys_at

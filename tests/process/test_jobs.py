@@ -71,7 +71,7 @@ def test_a_task_whose_worker_was_killed_runs_again(cluster: Cluster, tmp_path: P
         f"enqueue(5, {str(place)!r}); note_twice.enqueue(9, {str(place)!r}, 3600)"
     )
     queue_site(cluster[0]).shell(code)
-    queue_site(cluster[0]).manage(*worker, "--batch", "--queue=mail")
+    queue_site(cluster[0]).manage(*worker, "--batch", "--queue-name=mail")
     assert not numbers(place)
     first = start(cluster[0], *worker)
     wait_until("the last task has begun", lambda: 9 in numbers(place), DEADLINE)
@@ -219,8 +219,8 @@ def test_queues_are_named_as_for_db_worker(cluster: Cluster, tmp_path: Path) -> 
 import pytest
 from django.core.management import CommandError, call_command
 with pytest.raises(CommandError, match="there is no queue 'mial'.* has default, mail, slow"):
-    call_command("raft", "worker", "--batch", "--queue=default,mial")
-for options in ["--queue=mail, default"], ["--queue-name=*", "--exclude-queues=mail,slow"], []:
+    call_command("raft", "worker", "--batch", "--queue-name=default,mial")
+for options in ["--queue-name=mail, default"], ["--queue-name=*", "--exclude-queues=mail,slow"], []:
     for number, queue in enumerate(["default", "mail", "slow"], 1):
         note.using(queue_name=queue).enqueue(number, {str(place)!r})
     call_command("raft", "worker", "--batch", *options)

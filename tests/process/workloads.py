@@ -25,7 +25,7 @@ from ledger.models import Account, Event
 from ledger.services import InsufficientFunds, transfer
 
 from django_raftsqlite import CommitOutcomeUnknown, Unavailable, reads
-from django_raftsqlite.backend.consistency import LEVELS, Level
+from django_raftsqlite.core.driver.freshness import LEVELS, Level
 from tests.support.history import Recorder
 
 from .histories import SURELY_NOT, Histories

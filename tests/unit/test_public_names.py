@@ -45,6 +45,14 @@ COMMANDS = """
     raft status --format json --database default
     raft status --wait 300
     raft status --watch
+    raft status --details
+    raft init 10.0.0.1 10.0.0.2 --archive backups --encrypt --name shop --dir machines --beside staging --replace
+    raft init 10.0.0.1 --no-encrypt
+    raft serve --workers 2 --grace 60 --backup-at 03:00 --keep 14 -- gunicorn shop.wsgi
+    raft serve --pause
+    raft serve --reload --format json
+    raft abort --yes --lose-later-writes --timeout 30 --database default
+    raft analyze --database default
     raft transactions --format json --database default
     raft end 3f2a9c --timeout 10 --database default
     raft retry --timeout 10 --database default
@@ -56,6 +64,7 @@ COMMANDS = """
     raft transfer 10.0.0.3:7100
     raft recover --members 10.0.0.1:7100 10.0.0.2:7100 --yes --database default
     raft recover --members 10.0.0.1:7100 --fail-request
+    raft recover --members 10.0.0.1:7100 --lose-later-writes --alone
     raft readdress 10.0.0.1:7100=10.1.0.1:7100 --database default
     raft node --database default
     raft locks --format json --database default
@@ -63,7 +72,8 @@ COMMANDS = """
     raft consumer reset search --database default
     raft only beat --lease 10 --database default -- celery beat
     raft once report --every day --attempts 3 --lease 10 --database default -- report.sh
-    raft worker --queue mail --backend default --lease 10 --batch --max-tasks 100 --database default
+    raft worker --queue-name mail --exclude-queues slow --attempts 3
+    raft worker --backend default --lease 10 --batch --max-tasks 100 --database default
     raft keys get settings mode --database default
     raft keys set settings limit 5 --json --ttl 60 --database default
     raft keys delete settings mode --database default
@@ -78,18 +88,30 @@ COMMANDS = """
     raft cert issue db1.example.com 10.0.0.1 --dir certificates --days 730 --out db1
     raft backup /srv/backups --compress --keep 14 --database default
     raft backup --storage backups
+    raft backup --nightly 03:00 --drill
+    raft backup --stop-encrypting
     raft backups /srv/backups --format json --database default
     raft backups --storage backups --adopt 'default-*'
     raft restore /srv/backups --yes --timeout 600 --database default
     raft restore --storage backups --to 2026-11-20T14:03:00Z
     raft restore --to-index 81233
+    raft restore --from 3f2a9c --into old.sqlite3 --key backups.age.key
+    raft rows shop.Order 1 2 --to 2026-11-20T14:03:00Z --overwrite --dry-run --force --database default
+    raft drill /srv/backups --max-age 26h --key backups.age.key --database default
+    raft drill --storage backups
+    raft files import media --overwrite --storage default
+    raft files export media --overwrite --storage default
+    raft files undelete --since 2026-11-20T14:03:00Z --storage default
+    raft files restore --to 2026-11-20T14:03:00Z --storage default
+    raft files sweep --storage default
     raft load old.sqlite3 --yes --timeout 600 --database default
     raft load old.sqlite3 --noinput
     raft restore --no-input
     raft assess --try-migrations shop
-    raft copy --from postgresql --to default --noinput
+    raft copy --from postgresql --to default --inexact --noinput
     raft compatibility --database default
-    raft http --bind 127.0.0.1:4001 --users users.json --allow-load backups --database default
+    raft http --bind 127.0.0.1:4001 --advertise http://10.0.0.1:4001
+    raft http --users users.json --allow-load backups --database default
     runcluster --nodes 3 --port 8000 --raft-port 7100 --dir data --noreload --no-restart
     runcluster --migrate --run "loaddata shop"
 """
@@ -103,7 +125,13 @@ SETTINGS = """
 """
 """Keys of OPTIONS."""
 
-CACHE_OPTIONS = "IGNORE_EXCEPTIONS MAX_BYTES MAX_ENTRIES CULL_FREQUENCY"
+LITERALS = """
+    RAFTSQLITE_STATUS_TOKEN RAFTSQLITE_STATUS_ACCESS RAFTSQLITE_HTTP_USERS RAFTSQLITE_HTTP_CREDENTIALS
+    RAFT_FENCE RAFT_TOKEN django_raftsqlite.statements raftsqlite.commit raftsqlite.lease_wait
+"""
+"""Django settings, environment variables, the logger and the spans."""
+
+CACHE_OPTIONS = "IGNORE_EXCEPTIONS MAX_BYTES MAX_VALUE_BYTES MAX_ENTRIES CULL_FREQUENCY"
 
 HTTP_ROUTES = """
     /db/execute: POST
@@ -119,15 +147,15 @@ HTTP_ROUTES = """
 """
 
 CHECKS = """
-    E001 E002 E003 E004 E005 E006 E007 E008 E009 E010 E011 E012 E013 E020 E030 E033 E034
+    E001 E002 E003 E004 E005 E006 E007 E008 E009 E010 E011 E012 E013 E015 E020 E030 E033 E034
     W001 W002 W003 W004 W005 W006 W007 W008 W009 W010 W011 W012 W013 W014 W015 W016 W018
-    W030 W051 W052 W053 W054 W060 W063 W064 W065 W066 W067 W068 I067
+    W030 W051 W052 W053 W054 W060 W063 W064 W065 W066 W067 W068 W070 I067
 """
 
 EVENTS = """
     connection_refused divergence_undecided leader_changed member_added member_learner member_promoted
     member_readmitted member_removed node_failed node_ready node_restored node_suspect session_began session_ended
-    snapshot_begun snapshot_made snapshot_taken lock_lost node_goes_on node_stuck
+    snapshot_begun snapshot_made snapshot_taken lock_lost node_goes_on node_stuck write_aborted write_overdue
 """
 """Values of ``raft_event`` in log records."""
 
@@ -190,6 +218,13 @@ METRICS = """
     raftsqlite_member_copy_bytes member
     raftsqlite_member_copy_received_bytes member
     raftsqlite_member_catch_up_seconds member
+    raftsqlite_member_room_bytes member
+    raftsqlite_lease_held_seconds
+    raftsqlite_aborted_writes_total
+    raftsqlite_certificate_expiry_timestamp_seconds
+    raftsqlite_drill_passed_timestamp_seconds
+    raftsqlite_drill_failed_timestamp_seconds
+    raftsqlite_change_follower_lag follower
 """
 """Metrics, with their labels besides ``alias``."""
 
@@ -285,11 +320,11 @@ def test_a_documented_command_line_is_understood(line: str) -> None:
 def test_the_documented_settings_are_known() -> None:
     assert set(SETTINGS.split()) <= set(OPTIONS)
     assert environment_variable("default") == "RAFTSQLITE_DEFAULT"
+
+
+def test_the_documented_variables_logger_and_spans_keep_their_names() -> None:
     text = source()
-    assert all(
-        f'"{name}"' in text
-        for name in ("RAFTSQLITE_STATUS_TOKEN", "RAFTSQLITE_STATUS_ACCESS", "RAFTSQLITE_HTTP_USERS")
-    )
+    assert [name for name in LITERALS.split() if f'"{name}"' not in text] == []
 
 
 def test_the_documented_options_of_the_cache_are_accepted() -> None:
@@ -336,4 +371,4 @@ def test_the_documented_permissions_are_asked_for() -> None:
 
 def test_the_documented_extras_can_be_installed() -> None:
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
-    assert {"certs", "dns", "http", "metrics", "progress"} <= extras.keys()
+    assert {"certs", "channels", "dns", "encryption", "http", "metrics", "progress"} <= extras.keys()

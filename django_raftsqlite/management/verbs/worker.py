@@ -33,7 +33,6 @@ def add(verbs: Verbs) -> None:
         "worker", help="run the tasks of django-tasks-db, including those left by a worker that was lost"
     )
     worker.add_argument(
-        "--queue",
         "--queue-name",
         action="append",
         metavar="NAMES",
@@ -84,7 +83,7 @@ def run(context: Context) -> None:
     if backend not in task_backends.settings or not isinstance(task_backends[backend], DatabaseBackend):
         raise CommandError(f'TASKS["{backend}"]["BACKEND"] must be "django_tasks_db.DatabaseBackend"')
     known = task_backends[backend].queues
-    queues = _queue_names("--queue", options["queue"], known, backend)
+    queues = _queue_names("--queue-name", options["queue_name"], known, backend)
     excluded = _queue_names("--exclude-queues", options["exclude_queues"], known, backend)
     if "*" in excluded:
         raise CommandError("--exclude-queues * would leave no queue: name the queues to leave out")

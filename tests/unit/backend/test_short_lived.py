@@ -37,7 +37,7 @@ def test_a_management_command_is_short_lived(line: str) -> None:
         "manage.py testserver fixture",
         "manage.py runcluster --nodes 3",
         "manage.py raft node",
-        "manage.py raft worker --queue mails",
+        "manage.py raft worker --queue-name mails",
         "manage.py raft --settings=site.settings node",
         "/venv/lib/python3.11/site-packages/django/__main__.py runserver",
         "/venv/bin/gunicorn site.wsgi",

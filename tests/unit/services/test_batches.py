@@ -165,7 +165,7 @@ def test_what_the_group_does_not_take_is_dropped_and_counted(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     before = node_figures()["counters"]["dropped"]
-    monkeypatch.setattr(batches.batches._dropped, "_told", -batches.TOLD_EVERY)
+    monkeypatch.setattr(batches.batches._dropped, "_told", -batches.batches.TOLD_EVERY)
     fail_with(monkeypatch, driver.Unavailable("nobody leads", "no leader"))
     for _ in range(5):
         batches.send([(INSERT, ["a", 1])])
