@@ -81,7 +81,8 @@ class Semaphore:
 
     def __init__(self, size: int) -> None:
         free: queue.SimpleQueue[bool] = queue.SimpleQueue()
-        self.acquire, self.release = free.get, partial(free.put, True)
+        self.acquire = free.get
+        self.release = partial(free.put, True)
         for _ in range(size):
             self.release()
 

@@ -75,4 +75,5 @@ class HeapTrimmer:
         if done != self._done and monotonic() >= self._due:
             began = monotonic()
             trim_heap()
-            self._done, self._due = done, began + max(PAUSE_SECONDS, (monotonic() - began) / TIME_SHARE)
+            self._due = began + max(PAUSE_SECONDS, (monotonic() - began) / TIME_SHARE)
+            self._done = done

@@ -106,7 +106,8 @@ class ReadThrottle:
     def give_way(self) -> None:
         """Wait before a read, if a node's thread may need the interpreter lock."""
         now = monotonic()
-        ran, self._last_read = now - self._last_read, now
+        ran = now - self._last_read
+        self._last_read = now
         self._credit = min(self._credit + ran, MAX_WAIT_SECONDS) if ran < PAUSE_SECONDS else 0.0
         if self._credit > 0 and PRIORITY.hold_back(now, self._credit):
             self._last_read = monotonic()

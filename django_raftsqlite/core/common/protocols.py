@@ -8,7 +8,8 @@ replayed, stays forever. Old logs and archives must give the same rows as before
 version 1. A constant that only guards what all connectable releases can do is removed.
 """
 
-OLDEST, NEWEST = 1, 11
+OLDEST = 1
+NEWEST = 11
 """The oldest and newest protocol versions that this release supports."""
 
 # Version 2

@@ -102,7 +102,8 @@ class RaftDriver:
         self._replica: Replica | None = None
         self._transport: Transport | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._due, self._stalled = 0.0, -inf
+        self._due = 0.0
+        self._stalled = -inf
         self._delivery = Delivery(listener)
         self._settle_wanted = self._settling = self._lingers = False
         self._stopping = False
@@ -204,7 +205,8 @@ class RaftDriver:
         Withdrawn aborts are omitted. An abort record counts as committed only once it is also on this member's disk.
         Return None if the log is unusable.
         """
-        log, replica = self._log, self._replica
+        log = self._log
+        replica = self._replica
         if log is None or replica is None or log.fault is not None:
             return None
         return verdicts(log.abort_records, min(replica.commit_index, log.durable_index)) if log.abort_records else {}
@@ -516,7 +518,8 @@ class RaftDriver:
         On a leader, the value says whether a quorum has been silent for that long. The value is False if this
         member's own loop stalled recently, because messages may then be waiting unread.
         """
-        now, replica = self.loop.time(), self._replica
+        now = self.loop.time()
+        replica = self._replica
         stalled = now - self._due > self.config.heartbeat or now - self._stalled < self.config.election_timeout
         return replica is not None and not (stalled or replica.leader_alive)
 
@@ -640,7 +643,8 @@ class RaftDriver:
 
     def _follow_contacts(self) -> None:
         """Update the set of peers that the transport dials, and reconnect if the earlier handshakes are outdated."""
-        replica, log = self._replica, self._log
+        replica = self._replica
+        log = self._log
         if replica is None or log is None or self._transport is None:
             return
         admission = replica.admission

@@ -421,7 +421,8 @@ def without_seen(item: Item) -> tuple[Item, SeenChanges | None]:
     if item.kind is not ItemKind.SEEN:
         return item, None
     try:
-        kind, way = ItemKind(item.payload[0]), ChangeFormat(item.payload[1])
+        kind = ItemKind(item.payload[0])
+        way = ChangeFormat(item.payload[1])
     except (IndexError, ValueError) as error:
         raise MalformedEntry(f"the digest of a transaction's changes cannot be decoded: {error}") from error
     end = 2 if way is ChangeFormat.COUNTED else 2 + SEEN_BYTES
@@ -475,7 +476,8 @@ def transaction_head(transaction: LoggedTransaction) -> tuple[Any, ...]:
 def make_transaction(head: Sequence[Any], statements: Statements) -> LoggedTransaction:
     """Build a transaction from a :func:`transaction_head` and statements. Raises TypeError or ValueError."""
     origin, sequence, low_water, base, pragmas, solo, *optional = head
-    request, known_base = RequestId(origin, sequence), None if base is None else Base(*base)
+    request = RequestId(origin, sequence)
+    known_base = None if base is None else Base(*base)
     transaction = LoggedTransaction(request, low_water, statements, known_base, pragmas, solo, *optional)
     if transaction.fences != ():
         transaction.fences = tuple(Fence(*fence) for fence in transaction.fences)

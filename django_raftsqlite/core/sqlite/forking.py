@@ -39,7 +39,9 @@ opening = threading.RLock()
 
 _STATIC_MUTEXES = range(2, 14)
 """SQLITE_MUTEX_STATIC_MAIN to SQLITE_MUTEX_STATIC_VFS3 (https://sqlite.org/c3ref/c_mutex_fast.html)."""
-_MUTEX_ALLOC, _MUTEX_LEAVE, _MUTEX_TRY = 130, 133, 134
+_MUTEX_ALLOC = 130
+_MUTEX_LEAVE = 133
+_MUTEX_TRY = 134
 """The places of these functions in struct sqlite3_api_routines (sqlite3ext.h), which only ever grows at its end."""
 
 _paths: set[str] = set()
@@ -145,7 +147,8 @@ def _static_mutexes() -> list[tuple[Callable[[], object], Callable[[], object]]]
 
     APSW hides SQLite's symbols. But SQLite passes its functions to each extension, and a VFS says what to load.
     """
-    address, api = ctypes.c_void_p, list[int]()
+    address = ctypes.c_void_p
+    api = list[int]()
 
     @ctypes.CFUNCTYPE(ctypes.c_int, address, address, ctypes.POINTER(address))  # type: ignore[untyped-decorator]
     def extension(_database: int, _error: int, routines: Any) -> int:
@@ -187,7 +190,9 @@ def _after_in_parent() -> None:
 
 def _after_in_child() -> None:
     global opening, _checked, _process  # noqa: PLW0603 - a new process
-    _process, _checked, _thread.taken = os.getpid(), False, None
+    _process = os.getpid()
+    _checked = False
+    _thread.taken = None
     opening = threading.RLock()
 
 

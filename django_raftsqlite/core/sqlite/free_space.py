@@ -76,7 +76,8 @@ def needed(database: Path) -> int:
 
 def temporary_space_warning(database: Path) -> str | None:
     """Return a warning if even the best folder may have too little space for temporary files. Raises OSError."""
-    place, wanted = best_place(database), needed(database)
+    place = best_place(database)
+    wanted = needed(database)
     if place.free >= wanted:
         return None
     return (
@@ -91,7 +92,8 @@ def use_best_temporary_folder(database: Path) -> bool:
     Do so only if the database's folder has more. The setting is process-wide. Return whether the folder changed.
     """
     try:
-        place, before = best_place(database), temporary_folder()
+        place = best_place(database)
+        before = temporary_folder()
         if place.folder == before:
             return False
         with forking.opening, closing(UnhookedConnection(":memory:")) as connection:

@@ -45,7 +45,8 @@ class Tally:
         """Count one more write."""
         self.count += 1
         if clock:
-            self.first, self.last = min(self.first or clock, clock), max(self.last, clock)
+            self.first = min(self.first or clock, clock)
+            self.last = max(self.last, clock)
 
     def describe(self, noun: str) -> str:
         """Return a phrase for a message, such as "3 later writes, from ... to ... UTC,"."""
@@ -66,10 +67,15 @@ class LaterWrites:
     """
 
     def __init__(self, entry: int, position: int, state: State) -> None:
-        self.entry, self.position = entry, position
-        self.index, self.term = entry - 1, 0
-        self.lost, self.renumbered, self.rerun = Tally(), Tally(), Tally()
-        self._base, self._definitions = state.base, state.definitions
+        self.entry = entry
+        self.position = position
+        self.index = entry - 1
+        self.term = 0
+        self.lost = Tally()
+        self.renumbered = Tally()
+        self.rerun = Tally()
+        self._base = state.base
+        self._definitions = state.definitions
         self._earlier: set[bytes] = set()
         self._recent: OrderedDict[RequestId, None] = OrderedDict()
         self._heads: dict[RequestId, LoggedTransaction] = {}
@@ -90,7 +96,8 @@ class LaterWrites:
 
     def add(self, index: int, term: int, payload: bytes) -> None:
         """Count the writes in the next entry of the log."""
-        self.index, self.term = index, term
+        self.index = index
+        self.term = term
         if not payload:
             return
         try:

@@ -2,7 +2,11 @@
 
 from .entry import RowLock
 
-LOCKED, CHANGED, KEY, UNIQUE_VALUE, SHARED = 1, 2, 4, 8, 16
+LOCKED = 1
+CHANGED = 2
+KEY = 4
+UNIQUE_VALUE = 8
+SHARED = 16
 """The bits of a lock's mode.
 
 LOCKED is PostgreSQL's FOR NO KEY UPDATE, and together with KEY its FOR UPDATE. SHARED is its FOR KEY SHARE, which a

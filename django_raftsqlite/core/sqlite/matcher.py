@@ -11,13 +11,16 @@ import sys
 
 REQUEST = struct.Struct(">dQQ")
 """The header of a request: the timeout in seconds, and the sizes of the pattern and the text that follow in UTF-8."""
-FOUND, MISSING, INVALID = b"1", b"0", b"e"
+FOUND = b"1"
+MISSING = b"0"
+INVALID = b"e"
 
 
 def main() -> None:
     """Run each search requested on stdin, and write one byte to stdout: FOUND, MISSING or INVALID."""
     sys.setrecursionlimit(1_000_000)  # allow deeply nested patterns
-    read, write = sys.stdin.buffer.read, sys.stdout.buffer
+    read = sys.stdin.buffer.read
+    write = sys.stdout.buffer
     while len(head := read(REQUEST.size)) == REQUEST.size:
         limit, *sizes = REQUEST.unpack(head)
         pattern, text = (read(size).decode(errors="surrogatepass") for size in sizes)

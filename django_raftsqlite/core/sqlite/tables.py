@@ -193,7 +193,8 @@ def load_state(connection: apsw.Connection) -> State:
         " ifnull((SELECT version FROM _raftsqlite_protocol), 1) FROM _raftsqlite_state"
     ).get
     state = State(*row)
-    state.definitions, state.reference = load_number(connection, DEFINITIONS), load_reference(connection)
+    state.definitions = load_number(connection, DEFINITIONS)
+    state.reference = load_reference(connection)
     return state
 
 

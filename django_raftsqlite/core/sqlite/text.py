@@ -182,9 +182,11 @@ def comments(sql: str) -> Iterator[tuple[int, str]]:
 
 def renamed(sql: str, new_names: Mapping[str, str]) -> str:
     """Return the SQL with identifiers renamed by ``new_names`` (lower-case keys), except after a dot."""
-    parts, before = [], ""
+    parts = []
+    before = ""
     for match in _TOKEN.finditer(sql):
-        kind, text = str(match.lastgroup), match.group()
+        kind = str(match.lastgroup)
+        text = match.group()
         if kind in {"word", "quoted"} and before != ".":
             text = new_names.get(Token(kind, text).name.lower(), text)
         before = before if kind == "space" else match.group()
@@ -195,7 +197,8 @@ def renamed(sql: str, new_names: Mapping[str, str]) -> str:
 @cached_if_short(2048)
 def traits(sql: str) -> Traits:
     """Return the traits of one statement."""
-    verb, upper = _verb(sql), sql.upper()
+    verb = _verb(sql)
+    upper = sql.upper()
     # REPLACE is not a reserved word, so after WITH it may also be the name of a common table expression.
     return Traits(verb, verb not in DML or "RETURNING" in upper or (verb == "REPLACE" and "WITH" in upper))
 

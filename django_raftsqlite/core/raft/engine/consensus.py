@@ -26,13 +26,16 @@ from .progress import BATCH_BYTES, BATCH_ENTRIES, Pace, Progress
 
 logger = logging.getLogger("django_raftsqlite.raft")
 
-REGULAR, NO_OP = b"\x00", b"\x01"
+REGULAR = b"\x00"
+NO_OP = b"\x01"
 """The type bytes of an application entry and of a no-op. See also CONFIGURATION.
 
 pysyncobj's other types (membership, version) are treated as no-ops.
 """
 
-FOLLOWER, CANDIDATE, LEADER = library._RAFT_STATE.FOLLOWER, library._RAFT_STATE.CANDIDATE, library._RAFT_STATE.LEADER
+FOLLOWER = library._RAFT_STATE.FOLLOWER
+CANDIDATE = library._RAFT_STATE.CANDIDATE
+LEADER = library._RAFT_STATE.LEADER
 
 
 def payload_of(command: bytes) -> bytes:
@@ -190,7 +193,8 @@ class Consensus(SyncObj):  # type: ignore[misc]
             log.found(initial_members)
         if applied is None:
             # The log's first entry is committed, since only committed entries are truncated from the start.
-            applied, applied_term = log.first_index, None
+            applied = log.first_index
+            applied_term = None
         installing = log.get_meta(_INSTALLING)
         if installing:
             # The process ended during a snapshot installation. The file has either the old state or the new one.
@@ -384,7 +388,8 @@ class Consensus(SyncObj):  # type: ignore[misc]
 
     def heard(self, peer: str, moment: float) -> None:
         """Record that ``peer`` was alive at ``moment``. Leader only."""
-        heard, node = self._SyncObj__lastResponseTime, self._node(peer)
+        heard = self._SyncObj__lastResponseTime
+        node = self._node(peer)
         if node in heard:
             heard[node] = max(heard[node], moment)
 
@@ -431,7 +436,8 @@ class Consensus(SyncObj):  # type: ignore[misc]
             self._append(encode_abort_record(step, subject, payload))
 
     def _append(self, command: bytes) -> tuple[int, int]:
-        index, term = self.log.last_index + 1, self._SyncObj__raftCurrentTerm
+        index = self.log.last_index + 1
+        term = self._SyncObj__raftCurrentTerm
         self.log.add(command, index, term)
         self._follow_members()
         self._pace.appended(clock.now())
@@ -458,7 +464,8 @@ class Consensus(SyncObj):  # type: ignore[misc]
         """
         if self._SyncObj__raftState != LEADER:
             return inf
-        now, soonest = clock.now(), inf
+        now = clock.now()
+        soonest = inf
         for peer, progress in self._progress.items():
             entries = self._SyncObj__raftNextIndex[self.nodes[peer]] <= self.log.last_index and progress.open
             if entries or progress.sent_commit < self._SyncObj__raftCommitIndex:
@@ -481,7 +488,9 @@ class Consensus(SyncObj):  # type: ignore[misc]
         """
         if not self.is_leader:
             return
-        node, progress, next_index = self._node(peer), self._progress[peer], self._SyncObj__raftNextIndex
+        node = self._node(peer)
+        progress = self._progress[peer]
+        next_index = self._SyncObj__raftNextIndex
         self.holders.answered(self.members.by_address[peer].id)
         if message["reset"]:
             progress.restart()
@@ -543,16 +552,26 @@ class Consensus(SyncObj):  # type: ignore[misc]
         number of other voters is even, add a phantom voter that never answers: pysyncobj's majority then equals the
         real one.
         """
-        before, members = self.members, self.log.members
+        before = self.members
+        members = self.log.members
         if members is before:
             return
         self.members = members
+        self._track_progress(before, members)
+        voters = {self._node(address) for address in members.voters if address != self._address}
+        self._pace.follow(members.voters - {self._address}, len(voters) - (len(members.voters) - 1) // 2)
+        if self._address not in members.voters and len(voters) % 2 == 0:
+            self._SyncObj__raftMatchIndex[_PHANTOM_VOTER] = 0
+            self._SyncObj__lastResponseTime[_PHANTOM_VOTER] = float("-inf")
+            voters.add(_PHANTOM_VOTER)
+        self._SyncObj__otherNodes = voters
+
+    def _track_progress(self, before: Members, members: Members) -> None:
+        """Forget the progress of the members that have left, and begin anew for those that have come."""
         others = {member.address: member for member in members if member.address != self._address}
-        next_index, match, heard = (
-            self._SyncObj__raftNextIndex,
-            self._SyncObj__raftMatchIndex,
-            self._SyncObj__lastResponseTime,
-        )
+        next_index = self._SyncObj__raftNextIndex
+        match = self._SyncObj__raftMatchIndex
+        heard = self._SyncObj__lastResponseTime
         for address in [address for address in self._progress if address not in others]:
             del self._progress[address]
             for known in (next_index, match, heard):
@@ -563,14 +582,9 @@ class Consensus(SyncObj):  # type: ignore[misc]
                 # The member is new or has a new disk, so any earlier progress is void.
                 node = self._node(address)
                 self._progress[address] = Progress()
-                next_index[node], match[node] = self.last_index + 1, 0
+                next_index[node] = self.last_index + 1
+                match[node] = 0
                 heard[node] = clock.now()
-        voters = {self._node(address) for address in members.voters if address != self._address}
-        self._pace.follow(members.voters - {self._address}, len(voters) - (len(members.voters) - 1) // 2)
-        if self._address not in members.voters and len(voters) % 2 == 0:
-            match[_PHANTOM_VOTER], heard[_PHANTOM_VOTER] = 0, float("-inf")
-            voters.add(_PHANTOM_VOTER)
-        self._SyncObj__otherNodes = voters
 
     def resign(self) -> None:
         """Step down from leader to follower, and wait for the next election."""
@@ -601,7 +615,8 @@ class Consensus(SyncObj):  # type: ignore[misc]
             progress.restart()
             progress.behind = False
             node = self._node(peer)
-            self._SyncObj__raftNextIndex[node], self._SyncObj__raftMatchIndex[node] = self.last_index + 1, 0
+            self._SyncObj__raftNextIndex[node] = self.last_index + 1
+            self._SyncObj__raftMatchIndex[node] = 0
         super()._SyncObj__onBecomeLeader()
         heard = self._SyncObj__lastResponseTime
         heard.update((self._node(peer), now) for peer in self._progress)
@@ -653,10 +668,12 @@ class Consensus(SyncObj):  # type: ignore[misc]
 
         With ``quiet``, a message without entries carries only the commit index and requests no reply.
         """
-        node, progress = self._node(peer), self._progress[peer]
+        node = self._node(peer)
+        progress = self._progress[peer]
         if node not in self._SyncObj__connectedNodes or (quiet and progress.behind):
             return
-        progress.sent_commit, progress.sent_at = self._SyncObj__raftCommitIndex, clock.now()
+        progress.sent_commit = self._SyncObj__raftCommitIndex
+        progress.sent_at = clock.now()
         while True:
             # The log's first entry is committed and never sent, so a previous entry always exists.
             start = max(self._SyncObj__raftNextIndex[node], self.log.first_index + 1)

@@ -126,7 +126,8 @@ def validated(message: Mapping[str, Any]) -> Message:
 def _entries(message: Mapping[str, Any]) -> list[tuple[bytes, int, int]]:
     """Return the entries of an append_entries. Raises ProtocolViolation unless they form a valid stretch of a log."""
     result: list[tuple[bytes, int, int]] = []
-    index, term = message["prevLogIdx"], message["prevLogTerm"]
+    index = message["prevLogIdx"]
+    term = message["prevLogTerm"]
     if index < 1 or term > message["term"]:
         raise ProtocolViolation("append_entries: the previous entry's index or term is not valid")
     if message["quiet"] and message["entries"]:
@@ -142,7 +143,8 @@ def _entries(message: Mapping[str, Any]) -> list[tuple[bytes, int, int]]:
         if not (_is_int(entry_term) and term <= entry_term <= message["term"]):
             raise ProtocolViolation("append_entries: the terms of the entries are not in order")
         result.append((command, entry_index, entry_term))
-        index, term = entry_index, entry_term
+        index = entry_index
+        term = entry_term
     return result
 
 
@@ -207,7 +209,8 @@ class Filter:
         if message["term"] != state.term:
             return None
         if self._voters_term != state.term:
-            self._voters_term, self._voters = state.term, set()
+            self._voters_term = state.term
+            self._voters = set()
         if peer in self._voters:
             return None
         self._voters.add(peer)
@@ -243,7 +246,8 @@ def _without_what_is_held(message: Message, state: Replica) -> Message:
     leader's log has all entries up to the commit index (Leader Completeness).
     """
     _without_what_was_compacted(message, state)
-    prev, entries = message["prevLogIdx"], message["entries"]
+    prev = message["prevLogIdx"]
+    entries = message["entries"]
     if prev >= state.last_index or state.term_at(prev) != message["prevLogTerm"]:
         return message
     held = 0
@@ -253,10 +257,12 @@ def _without_what_is_held(message: Message, state: Replica) -> Message:
         held += 1
     if held:
         prev += held
-        message["prevLogIdx"], message["prevLogTerm"] = prev, state.term_at(prev)
+        message["prevLogIdx"] = prev
+        message["prevLogTerm"] = state.term_at(prev)
         message["entries"] = entries = entries[held:]
     if not entries and prev < state.commit_index:
-        message["prevLogIdx"], message["prevLogTerm"] = state.commit_index, state.term_at(state.commit_index)
+        message["prevLogIdx"] = state.commit_index
+        message["prevLogTerm"] = state.term_at(state.commit_index)
     return message
 
 
@@ -267,14 +273,20 @@ def _without_what_was_compacted(message: Message, state: Replica) -> None:
     an empty one at the commit index. Truncated entries are committed, so every leader has the same ones (Leader
     Completeness), and no comparison is needed.
     """
-    first, prev, entries = state.first_index, message["prevLogIdx"], message["entries"]
+    first = state.first_index
+    prev = message["prevLogIdx"]
+    entries = message["entries"]
     if prev >= first:
         return
-    skipped, rest = entries[: first - prev], entries[first - prev :]
+    skipped = entries[: first - prev]
+    rest = entries[first - prev :]
     if prev + len(skipped) < first:
-        message["prevLogIdx"], message["prevLogTerm"] = state.commit_index, state.term_at(state.commit_index)
+        message["prevLogIdx"] = state.commit_index
+        message["prevLogTerm"] = state.term_at(state.commit_index)
         message["entries"] = []
         return
     if skipped[-1][2] != state.term_at(first):
         raise ProtocolViolation(f"append_entries: entry {first} differs from the one that is committed here")
-    message["prevLogIdx"], message["prevLogTerm"], message["entries"] = first, skipped[-1][2], rest
+    message["prevLogIdx"] = first
+    message["prevLogTerm"] = skipped[-1][2]
+    message["entries"] = rest

@@ -17,7 +17,8 @@ MAX_DEBT_SECONDS = 0.1
 """The debt at which a holder is barred from leases."""
 FORGIVEN_SHARE = 0.05
 """The seconds of debt that are forgiven in each second."""
-FIRST_BAR_SECONDS, MAX_BAR_SECONDS = 0.5, 30.0
+FIRST_BAR_SECONDS = 0.5
+MAX_BAR_SECONDS = 30.0
 """The shortest and the longest bar. A bar is twice as long as the last one, unless that ended MAX_BAR_SECONDS ago."""
 
 
@@ -52,7 +53,8 @@ class Holders:
         self.delayed: Callable[[float], object] = lambda _seconds: None
         self._holders: dict[bytes, _Holder] = {}
         self._late: list[_Holder] = []  # The holders that lack the entry `_held`, for which writers wait `_since`.
-        self._held, self._since = 0, 0.0
+        self._held = 0
+        self._since = 0.0
 
     def inherit(self, configurations: Iterable[Members], own_id: bytes) -> None:
         """Begin a term, in which every other member of ``configurations`` may hold a lease from an earlier leader.
@@ -72,7 +74,8 @@ class Holders:
         """Record that a member has answered in this term, and has therefore ended any lease of an earlier term."""
         holder = self._holders.get(member_id)
         if holder is not None and holder.inherited:
-            holder.until, holder.inherited = -inf, False
+            holder.until = -inf
+            holder.inherited = False
 
     def grant(self, member: Member, seconds: float) -> bool:
         """Record a lease of ``seconds`` on the holder's clock, and return True; or False if the member is barred."""
@@ -80,7 +83,9 @@ class Holders:
         holder = self._holders.setdefault(member.id, _Holder(member))
         if now < holder.barred_until:
             return False
-        holder.member, holder.until, holder.inherited = member, now + seconds * CLOCK_MARGIN, False
+        holder.member = member
+        holder.until = now + seconds * CLOCK_MARGIN
+        holder.inherited = False
         return True
 
     def release(self, member_id: bytes) -> None:
@@ -104,16 +109,19 @@ class Holders:
 
         The leader calls this after every event, which lets the method measure the waits.
         """
-        before, late = self._late, self.lacking(index)
+        before = self._late
+        late = self.lacking(index)
         if before or late:
-            now, same = boottime(), index == self._held
+            now = boottime()
+            same = index == self._held
             for holder in before:
                 if not (same and holder in late):
                     self._charge(holder, now)
             if before and not (same and late):
                 self.delayed(now - self._since)
             if not (same and before):
-                self._held, self._since = index, now
+                self._held = index
+                self._since = now
             self._late = late
         return not late
 
@@ -131,4 +139,5 @@ class Holders:
             again = now - holder.barred_until < MAX_BAR_SECONDS
             if now >= holder.barred_until:
                 holder.bar = min(2 * holder.bar, MAX_BAR_SECONDS) if again else FIRST_BAR_SECONDS
-            holder.barred_until, holder.solvent_at = now + holder.bar, now
+            holder.barred_until = now + holder.bar
+            holder.solvent_at = now

@@ -13,7 +13,8 @@ WINDOW_BYTES = 4 * BATCH_BYTES
 """The number of unacknowledged bytes at which a leader stops sending entries to a peer."""
 IDLE_AFTER_SECONDS = 1.0
 """The time without a new entry after which a cluster counts as idle."""
-DELAY_SAMPLES, DELAY_KEPT_SECONDS = 7, 5.0
+DELAY_SAMPLES = 7
+DELAY_KEPT_SECONDS = 5.0
 """The number and the greatest age of the acknowledgements from which a peer's usual delay is computed."""
 
 
@@ -93,7 +94,8 @@ class Pace:
 
         That many voters receive new entries without delay.
         """
-        self._voters, self._enough = sorted(others), enough
+        self._voters = sorted(others)
+        self._enough = enough
         self.needed = self._voters[:enough]
 
     def prefer(self, peer: str) -> None:
@@ -105,7 +107,8 @@ class Pace:
 
     def appended(self, now: float) -> None:
         """Record that an entry was appended. An entry within ``linger`` seconds of the last one indicates a burst."""
-        self._burst, self._appended = now - self._appended < self._linger, now
+        self._burst = now - self._appended < self._linger
+        self._appended = now
 
     def idle(self, now: float) -> bool:
         """Return whether no entry has been appended for IDLE_AFTER_SECONDS."""

@@ -193,7 +193,8 @@ class Admission:
         log.set_meta(CLUSTER, message["cluster"])
         log.set_meta(_CONTACTS, msgpack.packb(message["members"]))
         log.set_meta(_ADMITTED, b"%d" % message["index"])
-        self.admitted_at, self.problem = message["index"], None
+        self.admitted_at = message["index"]
+        self.problem = None
         logger.info("The cluster has admitted this node as a learner")
         return True
 
@@ -207,7 +208,8 @@ class Admission:
         """
         if message["id"] == self._log.member_id:
             return  # This node is a member. The session predates the admission, and is about to restart.
-        index, other = message["index"], bool(message["id"])
+        index = message["index"]
+        other = bool(message["id"])
         unrecognized = int(self._log.get_meta(_UNRECOGNIZED) or b"0")
         members = self._log.members
         newest = max(members.index, self.admitted_at, unrecognized)
@@ -263,7 +265,8 @@ class Admission:
         """
         if search is not None and search != self.search:
             logger.warning("%s", search)
-        self.named, self.search = named, search
+        self.named = named
+        self.search = search
 
     def _report_problem(self, problem: str) -> None:
         self.problem = problem

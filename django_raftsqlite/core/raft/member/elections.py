@@ -76,7 +76,9 @@ class Elections:
         self._leader_heard = float("-inf")
         self._followed: tuple[str, int] | None = None  # the latest leader and term, even after a timeout
         self._grace_given = False
-        self._committed, self._committed_term, self._committed_there = 0, 0, ""
+        self._committed = 0
+        self._committed_term = 0
+        self._committed_there = ""
 
     @property
     def leader_alive(self) -> bool:
@@ -116,7 +118,9 @@ class Elections:
         if raft.is_leader and raft.last_index < index and 0 < term <= raft.term:
             return raft.commit_index, raft.last_index
         if (index, term) > (self._committed, self._committed_term):
-            self._committed, self._committed_term, self._committed_there = index, term, peer
+            self._committed = index
+            self._committed_term = term
+            self._committed_there = peer
         return None
 
     def forgot(self) -> bool:
@@ -143,7 +147,8 @@ class Elections:
 
         Return None if no entries are missing, or if the member that reported the entries is connected.
         """
-        source, reachable = self._committed_there, self.peers.recognised
+        source = self._committed_there
+        reachable = self.peers.recognised
         if not self.lacks_entries or source in reachable:
             return None
         if self.raft.log.members.quorum({*reachable, self.config.address}):
@@ -159,7 +164,8 @@ class Elections:
 
     def led(self, leader: str, term: int, moment: float) -> None:
         """Record that the leader of ``term`` was heard at ``moment``."""
-        self._followed, self._leader_heard = (leader, term), moment
+        self._followed = (leader, term)
+        self._leader_heard = moment
         self._grace_given = False
         self.prevote.end()
         self.reluctance.led()
@@ -207,7 +213,8 @@ class Elections:
         leader (or, on a leader, a follower) is heard again: a machine that is always late must still hold elections
         and step down (audit R15).
         """
-        raft, grace = self.raft, self.config.heartbeat
+        raft = self.raft
+        grace = self.config.heartbeat
         if self._grace_given or raft.alone:
             return
         if raft.is_leader:
@@ -230,7 +237,8 @@ class Elections:
         may_stand = raft.may_stand and not self.admission.waiting and self.admission.removed is None
         may_stand = may_stand and self.bootstrapping.may_stand and not self.lacks_entries
         if raft.alone and may_stand:
-            raft.may_campaign, raft.election_deadline = True, float("-inf")
+            raft.may_campaign = True
+            raft.election_deadline = float("-inf")
             return
         if not may_stand:
             raft.may_campaign = False
@@ -248,7 +256,8 @@ class Elections:
             self._request_pre_votes()
 
     def _request_pre_votes(self) -> None:
-        raft, term = self.raft, self.raft.term + 1
+        raft = self.raft
+        term = self.raft.term + 1
         self.prevote.begin(term)
         for peer in sorted(self.peers.recognised & raft.log.members.voters):
             request = {

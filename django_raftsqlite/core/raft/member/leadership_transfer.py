@@ -138,7 +138,8 @@ class LeadershipTransfer:
         """
         if not self._raft.is_leader:
             return False
-        willing, last_index = self._reluctance.willing, self._raft.last_index
+        willing = self._reluctance.willing
+        last_index = self._raft.last_index
         ready = [peer for peer, match in self._matches() if peer in willing and match == last_index]
         return self._raft.transfer(min(ready, default=None))
 

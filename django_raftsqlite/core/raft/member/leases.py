@@ -53,7 +53,8 @@ class ReadLease:
 
     def request(self) -> None:
         """Note the time and the term, before a request for a lease is first sent."""
-        self._requested, self._term = boottime() if self._may_hold() else None, self._raft.term
+        self._requested = boottime() if self._may_hold() else None
+        self._term = self._raft.term
 
     def accept(self, seconds: float, index: int) -> None:
         """Take the lease of ``seconds`` that the leader granted for the latest request, at commit index ``index``.
@@ -62,7 +63,8 @@ class ReadLease:
         """
         requested, self._requested = self._requested, None
         if requested is not None:
-            self.until, self._needed = requested + seconds, max(index, self._reach())
+            self._needed = max(index, self._reach())
+            self.until = requested + seconds
             self.publish(self.until, self._needed)
 
     def end(self) -> None:
@@ -111,12 +113,15 @@ class Grants:
         raft = self.raft
         if term != raft.term or not raft.established:
             return None
-        newest, committed = raft.log.members, raft.log.members_at(raft.commit_index)
+        newest = raft.log.members
+        committed = raft.log.members_at(raft.commit_index)
         if not newest.read_lease_ms and not newest.bootstrapping:
             with suppress(ChangeRefused):  # The next request tries again.
                 self.membership.change(lambda members: replace(members, read_lease_ms=LEASE_MS))
         # Every later leader has the committed configuration, and learns from it whom to wait for, and for how long.
-        member, known, seconds = newest.get(peer), committed.get(peer), committed.read_lease_ms / 1000
+        member = newest.get(peer)
+        known = committed.get(peer)
+        seconds = committed.read_lease_ms / 1000
         if not (seconds and member and known and member.id and member.id == known.id):
             return None
         if peer != self.address and not (self._is_quick(member, seconds) and raft.holders.grant(member, seconds)):

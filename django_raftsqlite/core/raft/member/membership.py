@@ -254,7 +254,8 @@ class Membership:
         Resign if no longer a voter. Otherwise record the members' missing log ids, or promote a learner that has
         joined as a future voter and has caught up.
         """
-        members, raft = self.log.members, self.raft
+        members = self.log.members
+        raft = self.raft
         if not raft.established or members.index > raft.commit_index:
             return
         if self._address not in members.voters:
@@ -308,7 +309,8 @@ class Membership:
 
         A peer gets the notice once per session and configuration.
         """
-        members, peers = self.log.members, self.peers
+        members = self.log.members
+        peers = self.peers
         if not self._settled:
             return
         for peer in peers.sessions.keys() - peers.recognised:
@@ -341,7 +343,8 @@ class Membership:
 
     def _check_removal(self) -> None:
         """Record this node's removal if the committed configuration lacks this node."""
-        members, admission = self.log.members, self.admission
+        members = self.log.members
+        admission = self.admission
         if (
             admission.waiting
             or admission.removed is not None
@@ -360,7 +363,8 @@ class Membership:
         cluster yet, create a cluster whose initial members are this node and ``named``. Later calls cannot change the
         initial members.
         """
-        admission, log = self.admission, self.log
+        admission = self.admission
+        log = self.log
         if not admission.waiting or admission.removed is not None:
             return
         if found and self.installation.halted:

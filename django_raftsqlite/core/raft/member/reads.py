@@ -70,7 +70,8 @@ class ReadIndex:
         """
         assert not self._round
         self._round, self._waiting = self._waiting, []
-        self._first_seq, self._index = first_seq, commit_index
+        self._first_seq = first_seq
+        self._index = commit_index
         self._echoed = set()
         self.confirm()
 
@@ -86,7 +87,9 @@ class ReadIndex:
 
     def fail(self) -> None:
         """Fail all pending reads, because leadership was lost."""
-        failed, self._round, self._waiting = self._round + self._waiting, [], []
+        failed = self._round + self._waiting
+        self._round = []
+        self._waiting = []
         for done in failed:
             done(None)
 

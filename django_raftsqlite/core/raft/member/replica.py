@@ -294,7 +294,8 @@ class Replica:
         """Handle a message of the peer's current session. Raise ProtocolViolation for an invalid message."""
         message = validated(message)
         kind: str = message["type"]
-        peers, outbox = self._peers, self._outbox
+        peers = self._peers
+        outbox = self._outbox
         if kind in ADMISSION:
             if peer in peers.sessions:
                 self.membership.receive(peer, kind, message)
@@ -563,7 +564,8 @@ class Replica:
 
         The driver compares this tuple after every event, so computing the tuple must be cheap.
         """
-        raft, log = self._raft, self.log
+        raft = self._raft
+        log = self.log
         fault = log.fault
         if fault:
             role = "failed"
@@ -646,7 +648,8 @@ class Replica:
     @property
     def view(self) -> RaftView:
         """The member's current state in the cluster, with the log indexes of this member and of the peers."""
-        raft, log = self._raft, self.log
+        raft = self._raft
+        log = self.log
         role, term, leader, connected, established, members, waiting, problem = self.place
         others = [member.address for member in members if member.address != self.config.address]
         return RaftView(

@@ -15,7 +15,10 @@ With a longer timeout, the wait after a leader's failure would cost more than an
 
 _SAMPLES = 8
 _FIRST = 4
-_FIRST_INTERVAL_SECONDS, _FAR_INTERVAL_SECONDS, _NEAR_INTERVAL_SECONDS, _TIMEOUT_SECONDS = 0.1, 1.0, 5.0, 10.0
+_FIRST_INTERVAL_SECONDS = 0.1
+_FAR_INTERVAL_SECONDS = 1.0
+_NEAR_INTERVAL_SECONDS = 5.0
+_TIMEOUT_SECONDS = 10.0
 """The intervals between pings for the first samples, a far peer and a near peer; and the wait for an answer."""
 _NEAR_SECONDS = 0.01
 """The round-trip time below which a peer is pinged less often.

@@ -115,7 +115,8 @@ class Certificate:
     @classmethod
     def from_ssl(cls, decoded: Mapping[str, Any] | None) -> Certificate:
         """Build a Certificate from the result of :meth:`ssl.SSLObject.getpeercert`."""
-        dns, ip = set(), set()
+        dns = set()
+        ip = set()
         for kind, value in (decoded or {}).get("subjectAltName", ()):
             if kind == "DNS":
                 dns.add(value.lower())
@@ -291,8 +292,11 @@ class Hello:
     def read(cls, message: dict[str, Any]) -> Hello:
         """Parse a peer's first message, whatever versions it names. Raise HandshakeError if it is malformed."""
         protocols = _protocols(message)
-        cluster, nonce, facts = message.get("cluster"), message.get("nonce"), message.get("facts")
-        member, fresh = message.get("member"), message.get("fresh")
+        cluster = message.get("cluster")
+        nonce = message.get("nonce")
+        facts = message.get("facts")
+        member = message.get("member")
+        fresh = message.get("fresh")
         texts = [message.get(key) for key in ("from", "to", "package")]
         if (
             not isinstance(cluster, bytes)
@@ -370,7 +374,8 @@ class Handshake:
         if isinstance(message.get("refused"), str):
             raise self._refusal(message)
         if self._theirs is None and (claim := self._claim_in(message)) is not None:
-            self._theirs, self._hears_claim = claim, True
+            self._theirs = claim
+            self._hears_claim = True
             self._mine = replace(self._identity.hello(claim.source), fresh=True, protocols=claim.protocols)
             return self._mine.wire()
         if self._theirs is None:
@@ -412,7 +417,8 @@ class Handshake:
         cluster that authenticates by certificates only, and a certificate that names the dialled host. In a cluster
         with a secret, a refusal arrives before its sender has proved the secret, and so is not believed.
         """
-        text, index = f"it refused this node: {message['refused'][:_REFUSAL]!r}", message.get("not_member")
+        text = f"it refused this node: {message['refused'][:_REFUSAL]!r}"
+        index = message.get("not_member")
         proven = self._dial is not None and not self._identity.secret and self._certifies(self._dial)
         return NotMember(text, index) if proven and type(index) is int and index > 0 else HandshakeError(text)
 
@@ -436,6 +442,10 @@ class Handshake:
         return matched
 
     def _check(self, hello: Hello) -> None:
+        self._check_cluster(hello)
+        self._check_addresses(hello)
+
+    def _check_cluster(self, hello: Hello) -> None:
         identity = self._identity
         if hello.cluster != identity.cluster and hello.fresh == identity.fresh:
             if not hello.cluster or not identity.cluster:
@@ -444,6 +454,10 @@ class Handshake:
                     reply=True,
                 )
             raise HandshakeError("it belongs to another cluster (its peers setting differs)", reply=True)
+
+    def _check_addresses(self, hello: Hello) -> None:
+        """Check that the peer may use the address it claims, and that the right node has dialed the right one."""
+        identity = self._identity
         known = hello.source in identity.others
         if not known and not identity.secret:
             # A certificate of this authority does not confer membership, but any node with the secret may request to

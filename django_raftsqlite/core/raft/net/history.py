@@ -75,13 +75,28 @@ def parting(log: RaftLog, peer_marks: str) -> tuple[int, int] | None:
     """
     if log.fault is not None:
         return None
-    theirs = {int(index): (int(term), int(checksum, 16)) for index, term, checksum in _MARK.findall(peer_marks)}
     newest = log.getRaftCommitIndex()
     shorter, longer = sorted([(newest, log.term_at(newest) or 0), committed(peer_marks)])
     both = shorter[0]
+    same, differing = _compare_marks(log, peer_marks, both)
+    if not differing and shorter[1] > longer[1] > 0:
+        differing = [both]
+    if not differing:
+        return None
+    first = min(differing)
+    return max((index for index in same if index < first), default=0), first
+
+
+def _compare_marks(log: RaftLog, peer_marks: str, both: int) -> tuple[list[int], list[int]]:
+    """Return the indexes known to be the same in both logs, and those whose difference proves a divergence.
+
+    ``both`` is the last index that both logs have committed.
+    """
+    theirs = {int(index): (int(term), int(checksum, 16)) for index, term, checksum in _MARK.findall(peer_marks)}
     ours = {index: (term, checksum) for index, term, checksum in log.milestones.all if index in theirs}
     ours |= log.checksums([index for index in theirs if index > log.first_index])
-    same, differing = [log.first_index], []
+    same = [log.first_index]
+    differing = []
     for index, (term, checksum) in theirs.items():
         # For a truncated entry that is not a milestone, only the term is known.
         here = ours.get(index) or (log.milestones.term_at(index) if index < log.first_index else None, checksum)
@@ -89,9 +104,4 @@ def parting(log: RaftLog, peer_marks: str) -> tuple[int, int] | None:
             same.append(index)
         elif here[0] is not None and (index <= both or here[0] == term):
             differing.append(index)
-    if not differing and shorter[1] > longer[1] > 0:
-        differing = [both]
-    if not differing:
-        return None
-    first = min(differing)
-    return max((index for index in same if index < first), default=0), first
+    return same, differing

@@ -63,7 +63,8 @@ def _greet(config: RaftConfig, address: str, *, cluster: bytes) -> dict[str, Any
             if context is not None:
                 sock = stack.enter_context(context.wrap_socket(sock, server_hostname=host))
             sock.sendall(FrameEncoder().encode(identity.hello(address).wire()))
-            decoder, deadline = FrameDecoder(), monotonic() + _TIMEOUT_SECONDS
+            decoder = FrameDecoder()
+            deadline = monotonic() + _TIMEOUT_SECONDS
             while (message := decoder.read()) is None:
                 sock.settimeout(max(deadline - monotonic(), 0.001))
                 if not (data := sock.recv(4096)):

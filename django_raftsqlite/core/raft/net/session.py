@@ -264,7 +264,8 @@ class Session(asyncio.Protocol):
             if self._deadline is not None:
                 self._deadline.cancel()
             self._decoder.limit = MAX_FRAME
-            self.peer, self.newest = handshake.peer, handshake.newest
+            self.peer = handshake.peer
+            self.newest = handshake.newest
             self._hub.opened(self, handshake)
 
     def _claim(self, handshake: Handshake) -> str:

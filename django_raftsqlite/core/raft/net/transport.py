@@ -41,7 +41,8 @@ _FIRST_SHARE = 0.2
 
 The first attempt is short because, if packets were lost, a new connection is faster than TCP's retransmission.
 """
-_OWN_NAME_SECONDS, _OWN_NAME_SOON_SECONDS = 30.0, 2.0
+_OWN_NAME_SECONDS = 30.0
+_OWN_NAME_SOON_SECONDS = 2.0
 """How often this node looks up its own name: usually, and while a peer is missing or the address has changed."""
 _GRACE_SECONDS = 0.3
 _BACKLOG = 100
@@ -190,7 +191,8 @@ class Transport:
         for sock in await _listen(self._config.address):
             self._bound.add(sock.getsockname()[0])
             self._servers.append(await loop.create_server(lambda: Session(self, self._handshake_timeout), sock=sock))
-        self._listening, self._own_name_asked = True, loop.time()
+        self._own_name_asked = loop.time()
+        self._listening = True
         self.follow(self.identity)
         self._keep_later()
 
@@ -398,7 +400,8 @@ class Transport:
         There is always a short minimum wait, so that unauthenticated connections in the peer's name cannot make this
         node dial in a tight loop.
         """
-        least, called = _FIRST_DELAY_SECONDS / 2, self._called[peer]
+        least = _FIRST_DELAY_SECONDS / 2
+        called = self._called[peer]
         await asyncio.sleep(least)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds - least):
@@ -467,12 +470,14 @@ class Transport:
 
     def _check_names(self, now: float) -> None:
         """Report if this node's name has another address by now, or if the name of a missing peer has none."""
-        own, missing = self._config.address, self._dialers.keys() - self._open.keys()
+        own = self._config.address
+        missing = self._dialers.keys() - self._open.keys()
         interval = _OWN_NAME_SOON_SECONDS if missing or self._dns_problem else _OWN_NAME_SECONDS
         if now - self._own_name_asked > interval:
             self._own_name_asked = now
             self._resolver.refresh(own)
-        failures, present = self._resolver.failures, self._resolver.known.get(own)
+        failures = self._resolver.failures
+        present = self._resolver.known.get(own)
         problems = [f"DNS gives no address for {peer}: {failures[peer]}" for peer in sorted(missing & set(failures))]
         if present and self._bound.isdisjoint(present):
             problems.append(

@@ -222,25 +222,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         self._execute("PRAGMA synchronous=" + ("FULL" if durable else "OFF"))
         self._execute("PRAGMA wal_autocheckpoint=0")  # see _maintain_wal
         self._execute("BEGIN EXCLUSIVE")
-        (application,), (version,) = self._execute("PRAGMA application_id") + self._execute("PRAGMA user_version")
-        self.had_abort_records: bool = application == _APPLICATION_ID_ABORT_RECORDS
-        if self.had_abort_records:
-            application = _APPLICATION_ID
-        if (application, version) == (0, 0):
-            for statement in _SCHEMA.strip().split(";\n"):
-                self._execute(statement)
-            self._execute(_MEMBERS)
-            self._execute(f"PRAGMA application_id={_APPLICATION_ID}")
-            self._execute(f"PRAGMA user_version={_FORMAT}")
-            self._set("first_index", b"1")
-            self._set("member_id", secrets.token_bytes(16))
-        elif (application, version) == (_APPLICATION_ID, 1):
-            self._execute(_MEMBERS)
-            self._execute(f"PRAGMA user_version={_FORMAT}")
-        elif (application, version) == (_APPLICATION_ID, _FORMAT_FLAT):
-            self._take_in_flat_file()
-        elif (application, version) != (_APPLICATION_ID, _FORMAT):
-            raise self._fail(f"{self.path} is not a Raft log of this version (found format {version})")
+        self._create_or_upgrade()
         before = dict(self._execute("SELECT key, value FROM meta WHERE key IN ('opened', ?)", (_MILESTONES,)))
         # Unsynced writes of a killed process are visible here and would count as durable. This write forces a commit
         # whose fsync makes them durable.
@@ -272,6 +254,28 @@ class RaftLog(Journal):  # type: ignore[misc]
             self._remember(self.entry(last))
         self._read_members()
         self._read_abort_records()
+
+    def _create_or_upgrade(self) -> None:
+        """Give a new file the schema, bring an older one up to date, and refuse any other."""
+        (application,), (version,) = self._execute("PRAGMA application_id") + self._execute("PRAGMA user_version")
+        self.had_abort_records: bool = application == _APPLICATION_ID_ABORT_RECORDS
+        if self.had_abort_records:
+            application = _APPLICATION_ID
+        if (application, version) == (0, 0):
+            for statement in _SCHEMA.strip().split(";\n"):
+                self._execute(statement)
+            self._execute(_MEMBERS)
+            self._execute(f"PRAGMA application_id={_APPLICATION_ID}")
+            self._execute(f"PRAGMA user_version={_FORMAT}")
+            self._set("first_index", b"1")
+            self._set("member_id", secrets.token_bytes(16))
+        elif (application, version) == (_APPLICATION_ID, 1):
+            self._execute(_MEMBERS)
+            self._execute(f"PRAGMA user_version={_FORMAT}")
+        elif (application, version) == (_APPLICATION_ID, _FORMAT_FLAT):
+            self._take_in_flat_file()
+        elif (application, version) != (_APPLICATION_ID, _FORMAT):
+            raise self._fail(f"{self.path} is not a Raft log of this version (found format {version})")
 
     def _read_abort_records(self) -> None:
         if self.had_abort_records:
@@ -591,11 +595,13 @@ class RaftLog(Journal):  # type: ignore[misc]
         rows = self._query(
             "SELECT idx, length(command) FROM entry WHERE idx < ? ORDER BY idx LIMIT ?", (index, _TRUNCATE_ENTRIES)
         )
-        size, first = 0, self.first_index
+        size = 0
+        first = self.first_index
         for row_index, length in rows:
             if size > _TRUNCATE_BYTES:
                 break
-            size, first = size + length, row_index + 1
+            size = size + length
+            first = row_index + 1
         self._write("DELETE FROM entry WHERE idx < ?", (first,))
         self._begin_at(first)
         base = self.members_at(first).index
@@ -617,10 +623,13 @@ class RaftLog(Journal):  # type: ignore[misc]
         self._write(_INSERT, (index, term, _checksum(command, index, term), command))
         self._begin_at(index)
         self._write("DELETE FROM members", ())
-        self._configurations, self.abort_records = [], []
+        self._configurations = []
+        self.abort_records = []
         if members.index:
             self._put_members(members)
-        self._tail, self._tail_size, self._block = {}, 0, []
+        self._tail = {}
+        self._tail_size = 0
+        self._block = []
         self.milestones = Milestones.read(self.get_meta(_ARRIVING) or _NOTHING, index)
         self.set_meta(_MILESTONES, self._packed_milestones())
         self.last_index = index
@@ -670,7 +679,8 @@ class RaftLog(Journal):  # type: ignore[misc]
         """Store the term and this member's vote in that term, durable after the next :meth:`sync`."""
         self.set_meta("term", b"%d" % term)
         self.set_meta("vote", (votedForNodeId or "").encode())
-        self._term, self._vote = term, votedForNodeId
+        self._term = term
+        self._vote = votedForNodeId
         self.changed()
 
     def getCurrentTerm(self) -> int:  # noqa: N802, RUF100
@@ -707,7 +717,8 @@ class RaftLog(Journal):  # type: ignore[misc]
     def close(self) -> None:
         """Close the file, dropping unsynced writes as a crash would. The method is idempotent."""
         self._close_flat_file()
-        connection, self._connection = getattr(self, "_connection", None), None
+        connection = getattr(self, "_connection", None)
+        self._connection = None
         if connection is None:
             return
         if self.fault is None:
@@ -766,7 +777,8 @@ class RaftLog(Journal):  # type: ignore[misc]
         return self._connection
 
     def _fail(self, reason: str, *, full: bool = False) -> LogFault:
-        self.fault, self.full = reason, full
+        self.fault = reason
+        self.full = full
         return LogFault(reason)
 
     def _execute(self, sql: str, bindings: tuple[int | bytes | str, ...] = ()) -> list[tuple]:  # type: ignore[type-arg]

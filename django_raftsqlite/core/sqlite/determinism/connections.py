@@ -51,7 +51,8 @@ class OpenFiles:
     """
 
     def __init__(self, path: str) -> None:
-        self.shm, self.main = LockableFile(f"{path}-shm"), LockableFile(path)
+        self.shm = LockableFile(f"{path}-shm")
+        self.main = LockableFile(path)
         try:
             self.main.lock(fcntl.F_RDLCK, *SQLITE_SHARED_BYTES)
             self.shm.lock(fcntl.F_RDLCK, 128, 1)  # https://sqlite.org/walformat.html

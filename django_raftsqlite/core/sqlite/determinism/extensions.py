@@ -59,7 +59,8 @@ def _registered_alone(library: Library) -> frozenset[Registration]:
     functions. The empty connection has no Django functions, so a replacement appears as a new function. Each built-in
     collation is overridden by a stub that records calls. If a stub is no longer called, the extension replaced it.
     """
-    collations, called = {"binary", "nocase", "rtrim"}, set()
+    collations = {"binary", "nocase", "rtrim"}
+    called = set()
 
     def stand_in(name: str, _left: str, _right: str) -> int:
         called.add(name)

@@ -261,13 +261,16 @@ class StatementCounters:
 
     def changes(self) -> int:
         """Implement `changes()`: return the row count of the last completed statement, also within a trigger."""
-        now, baseline = self._connection.changes(), self._changes_baseline
+        now = self._connection.changes()
+        baseline = self._changes_baseline
         return baseline[1] if baseline is not None and baseline[0] == now else now
 
     @contextmanager
     def uncounted(self) -> Iterator[None]:
         """Exclude the writes in this block from the counters. `changes()` is 0 afterwards."""
-        before, rowid, began = self._connection.total_changes(), self._connection.last_insert_rowid(), self._began
+        before = self._connection.total_changes()
+        rowid = self._connection.last_insert_rowid()
+        began = self._began
         yield
         self._start += self._connection.total_changes() - before
         self._began = began + self._connection.total_changes() - before

@@ -114,10 +114,12 @@ def scan(sql: str) -> Text:
 
     No name is missed, but some of the names may not exist.
     """
-    names, words = {collation("binary")}, set()  # the default collation needs no mention
+    names = {collation("binary")}  # the default collation needs no mention
+    words = set()
     before = token = _EDGE
     for following in chain(tokens(sql), [_EDGE]):
-        name, previous = token.name.lower(), before.text.lower()
+        name = token.name.lower()
+        previous = before.text.lower()
         if previous == "collate":
             names.add(collation(name))
         elif token.text == ">" and previous == "-":
@@ -158,7 +160,8 @@ def schema_uses(connection: apsw.Connection, wanted: Names) -> SchemaUses:
     reading, writing, indexed, viewed, written = (defaultdict[str, set[str]](set) for _ in range(5))
     tables = {stored.lower() for _, stored, _ in rows}
     for kind, stored, sql in rows:
-        table, text = stored.lower(), scan(sql)
+        table = stored.lower()
+        text = scan(sql)
         used = text.names & wanted
         writing[table] |= used
         if kind == "index":

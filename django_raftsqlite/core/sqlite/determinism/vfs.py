@@ -108,7 +108,8 @@ _dropped: dict[int, BaseException] = {}  # by thread
 
 def _keep_dropped(unraisable: sys.UnraisableHookArgs) -> None:
     """Keep an exception of a callback, which ctypes drops. No ``try`` covers the start of a function."""
-    traceback, error = unraisable.exc_traceback, unraisable.exc_value
+    traceback = unraisable.exc_traceback
+    error = unraisable.exc_value
     if error is not None and traceback is not None and traceback.tb_frame.f_code in _callbacks:
         _dropped[threading.get_ident()] = error
     else:
@@ -131,7 +132,8 @@ def _in_c() -> bool:
     whenever another thread is computing. A read of 12 MiB next to such a thread took 35 times as long. The clock
     callback is cheap: SQLite reads the time at most once per step, and only if the statement needs the time.
     """
-    ours, default = _struct_of(NAME), _struct_of(None)
+    ours = _struct_of(NAME)
+    default = _struct_of(None)
     if ours is None or default is None or default.iVersion < 3:
         logger.warning("SQLite's default VFS is not recognized, so file access goes through Python, which is slow")
         return False

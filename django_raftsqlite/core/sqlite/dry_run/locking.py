@@ -100,7 +100,8 @@ class Locking:
         A large write locks single rows only near the ``contended`` tables, where "" stands for all.
         """
         self._contended = contended
-        sql, kind = statement.sql, traits(statement.sql)
+        sql = statement.sql
+        kind = traits(statement.sql)
         if kind.dml and not target_table(sql).startswith(("sqlite_", "_raftsqlite_")):
             return self._write(statement)
         if kind.verb == "SELECT" and markers(sql):
@@ -120,10 +121,12 @@ class Locking:
             if failure.code in _COLLISIONS and self._connection.in_transaction:
                 failure.access_set = self._colliding(statement)
             raise failure from error
-        locks, found = touched.locks(), touched.found()
+        locks = touched.locks()
+        found = touched.found()
         if _may_have_skipped_rows(statement.sql, touched.target, result.rowcount):
             colliding = self._colliding(statement, set(locks))
-            locks, found = [*colliding.locks, *locks], colliding.found or found
+            locks = [*colliding.locks, *locks]
+            found = colliding.found or found
         result.access_set = AccessSet(locks, list(touched.references()), found=found)
         if self._takes_locks:
             most = self._connection.limit(apsw.SQLITE_LIMIT_VARIABLE_NUMBER)
@@ -158,7 +161,8 @@ class Locking:
                 touched = self._recorded(_replacing(statement))[1]
         except (apsw.SQLError, apsw.ConstraintError, apsw.BindingsError):
             return AccessSet([RowLock(target_table(statement.sql), WHOLE, PROBE)])  # any changed row counts
-        locks, rows = touched.locks(), {row.lock: row for row in touched.rows}
+        locks = touched.locks()
+        rows = {row.lock: row for row in touched.rows}
         if traits(statement.sql).insert:
             kept = list(takewhile(written.__contains__, (lock for lock in locks if lock not in rows)))
         else:
@@ -171,7 +175,8 @@ class Locking:
     @contextmanager
     def _savepoint(self, *, keep: bool) -> Iterator[None]:
         """Undo the changes of the block, unless it succeeds and ``keep`` is true."""
-        connection, kept = self._connection, False
+        connection = self._connection
+        kept = False
         connection.execute("SAVEPOINT _raftsqlite_statement")
         try:
             yield
@@ -193,7 +198,8 @@ class Locking:
             result.access_set = AccessSet(locks, is_row_local=True)
             return result
         columns = {alias: table.identity.expressions for alias, table in tables.items()}
-        added, mode = sum(map(len, columns.values())), LOCKED if select.no_key else LOCKED | KEY
+        added = sum(map(len, columns.values()))
+        mode = LOCKED if select.no_key else LOCKED | KEY
         keyed = run(self._connection, statement._replace(sql=select.with_columns(columns)))
         found = Found(columns, [row[-added:] for row in keyed.rows])
         rows = [(tables[alias], key) for each in found.keys for alias, key in split_key(columns, each)]
@@ -221,7 +227,8 @@ class Locking:
 
 def _may_have_skipped_rows(sql: str, table: TableKeys | None, rowcount: int) -> bool:
     """Return whether a write may have ignored a row that collides with another."""
-    kind, upper = traits(sql), sql.upper()
+    kind = traits(sql)
+    upper = sql.upper()
     has_clause = ("IGNORE" in upper or "CONFLICT" in upper) and _SKIPPING.search(masked(sql)) is not None
     if kind.verb == "DELETE" or not (has_clause or (table is not None and table.ignores_collisions)):
         return False

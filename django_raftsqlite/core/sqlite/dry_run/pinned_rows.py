@@ -35,6 +35,14 @@ def access_set(
         return locked._replace(is_row_local=True)
     if why := _why_not_pinned(touched, rows, rowcount):
         return locked._replace(digest=touched.digest(), unrepeatable=why, escalated=touched.is_escalated)
+    return _with_pinned_form(locked, touched, rows, assigned, most_parameters)
+
+
+def _with_pinned_form(
+    locked: AccessSet, touched: TouchedRows, rows: list[TouchedRow], assigned: set[int], most_parameters: int
+) -> AccessSet:
+    """Add the statement that names ``rows`` to ``locked``, and decide whether it depends on any other rows."""
+    table = touched.target
     assert table is not None
     assigned.update(place for row in rows for place in row.replaced)
     changed = [table.columns[place] for place in sorted(assigned)]
@@ -42,25 +50,36 @@ def access_set(
     ordered = rekeys and "_rowid_" not in table.columns  # rows that pass a unique value on must keep their order
     is_isolated = len(rows) == len(touched.rows) and table.is_isolated(rekeys=rekeys or rows[0].operation == "DELETE")
     if is_isolated and (ordered or not rekeys):
-        written = [
-            (
-                table.name,
-                table.identify(row.values),
-                0 if row.operation == "DELETE" else row_hash(row.values[table.stored]),
-            )
-            for row in rows
-        ]
-        rows = [row for row in rows if row.replaced or row.operation != "UPDATE"]
-        pinned = _pinned(table, rows, changed, ordered=ordered) if rows else None
-        return locked._replace(pinned=pinned, is_row_local=True, rows=written)
+        return _as_row_local(locked, table, rows, changed, ordered=ordered)
     pinned = _pinned(table, rows, changed or table.columns[-1:], ordered=ordered)
     if touched.is_large or len(pinned.values) > most_parameters:
         return locked._replace(
             digest=touched.digest(), unrepeatable=f"one statement changed many rows of {table.name}"
         )
-    referring = any(parent is not None for *_, parent in locked.references)
-    why = f"a foreign key of {table.name} is not deferred" if referring and table.has_immediate_parents else ""
+    binds_at_once = table.has_immediate_parents and _refers_to_parents(locked)
+    why = f"a foreign key of {table.name} is not deferred" if binds_at_once else ""
     return locked._replace(digest=touched.digest(), pinned=pinned, unrepeatable=why)
+
+
+def _as_row_local(
+    locked: AccessSet, table: TableKeys, rows: list[TouchedRow], changed: list[str], *, ordered: bool
+) -> AccessSet:
+    """Describe a write that depends only on its own rows: by their hashes, and a statement for those that differ."""
+    written = [
+        (
+            table.name,
+            table.identify(row.values),
+            0 if row.operation == "DELETE" else row_hash(row.values[table.stored]),
+        )
+        for row in rows
+    ]
+    differing = [row for row in rows if row.replaced or row.operation != "UPDATE"]
+    pinned = _pinned(table, differing, changed, ordered=ordered) if differing else None
+    return locked._replace(pinned=pinned, is_row_local=True, rows=written)
+
+
+def _refers_to_parents(locked: AccessSet) -> bool:
+    return any(parent is not None for *_, parent in locked.references)
 
 
 def _why_not_pinned(touched: TouchedRows, rows: list[TouchedRow], rowcount: int) -> str:
@@ -70,25 +89,37 @@ def _why_not_pinned(touched: TouchedRows, rows: list[TouchedRow], rowcount: int)
         return "it wrote to a view or a virtual table"
     if table.has_triggers:
         return f"{table.name} has triggers"
-    names = _ROWID.findall(touched.sql) if table.hides_rowid and traits(touched.sql).insert else ()
-    if any(quoted(name.lower()) not in table.columns for name in names):
+    if table.hides_rowid and _inserts_by_rowid(table, touched.sql):
         return f"it names the rowid of {table.name}"
     if touched.tables:
         return f"one statement's rows of {table.name} were too many, too large or not known"
-    operations = {row.operation for row in rows}
-    unnamed = not table.is_named_by_rowid and any(None in table.identify(row.values) for row in rows)
-    # A row that REPLACE has put in its own place looks updated, but its deletion may have affected the other rows.
-    affects = "UPDATE" in operations and len(touched.rows) > 1 and (table.cascades or table.uniques)
-    if affects and traits(touched.sql).insert and (table.replaces_rows or replaces(touched.sql)):
-        operations.add("DELETE")
-    if not rows or len(rows) != rowcount or unnamed or ("DELETE" in operations and len(operations) > 1):
+    if not rows or len(rows) != rowcount or _has_lost_identities(touched, table, rows):
         return f"a statement replaced rows of {table.name}, or changed their primary keys"
     return ""
 
 
+def _inserts_by_rowid(table: TableKeys, sql: str) -> bool:
+    """Return whether an INSERT uses a name of the rowid that is not the name of a column."""
+    return traits(sql).insert and any(quoted(name.lower()) not in table.columns for name in _ROWID.findall(sql))
+
+
+def _has_lost_identities(touched: TouchedRows, table: TableKeys, rows: list[TouchedRow]) -> bool:
+    """Return whether a row has no key that names it, or whether a write both deleted and wrote rows."""
+    if not table.is_named_by_rowid and any(None in table.identify(row.values) for row in rows):
+        return True
+    operations = {row.operation for row in rows}
+    # A row that REPLACE has put in its own place looks updated, but its deletion may have affected the other rows.
+    affects = "UPDATE" in operations and len(touched.rows) > 1 and (table.cascades or table.uniques)
+    if affects and traits(touched.sql).insert and (table.replaces_rows or replaces(touched.sql)):
+        return True
+    return "DELETE" in operations and len(operations) > 1
+
+
 def _pinned(table: TableKeys, rows: list[TouchedRow], changed: list[str], *, ordered: bool) -> Pinned:
     """Return the statement that writes ``rows``. Unless it is ``ordered``, an UPDATE goes by rowid."""
-    name, key, operations = quoted(table.name), table.identity.expressions, {row.operation for row in rows}
+    name = quoted(table.name)
+    key = table.identity.expressions
+    operations = {row.operation for row in rows}
     if "DELETE" in operations:
         before = f"DELETE FROM {name} WHERE ({', '.join(key)}) IN (SELECT * FROM ("
         single = f"DELETE FROM {name} WHERE {table.by_key}"

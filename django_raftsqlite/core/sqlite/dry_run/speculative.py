@@ -268,7 +268,8 @@ class SpeculativeConnection:
 
     def _rollback(self) -> None:
         connection = self._connection
-        self._on_top, self._locking = False, None
+        self._on_top = False
+        self._locking = None
         self._record_no_more()
         with suppress(apsw.Error):
             if connection.in_transaction:

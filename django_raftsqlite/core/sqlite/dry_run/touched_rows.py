@@ -129,8 +129,11 @@ class TouchedRows:
             return self._watch(run, shadow, session)
 
     def _watch(self, run: Callable[[], Result], shadow: frozenset[str], session: apsw.Session | None) -> Result:
-        rowids, all_rowids, recording = self._rowids, self._all_rowids, session
-        most_rows, most_bytes = max(self._most_rows, LARGE_ROWS), MAX_MEMORY_BYTES
+        rowids = self._rowids
+        all_rowids = self._all_rowids
+        recording = session
+        most_rows = max(self._most_rows, LARGE_ROWS)
+        most_bytes = MAX_MEMORY_BYTES
 
         def changed(_action: int, _schema: str, table: str, rowid: int) -> None:
             nonlocal recording, most_bytes
@@ -141,9 +144,11 @@ class TouchedRows:
                 self.is_large = True
                 self._connection.interrupt()
             if recording is not None and recording.memory_used > most_bytes:
-                self._is_recorded, most_bytes = False, self._most_bytes
+                self._is_recorded = False
+                most_bytes = self._most_bytes
                 if recording.memory_used > most_bytes:
-                    recording.enabled, recording = False, None
+                    recording.enabled = False
+                    recording = None
 
         self._connection.set_update_hook(changed)
         try:
@@ -175,7 +180,8 @@ class TouchedRows:
         if may_fit and self._all_rows and (rows := self._named_rows(session, rowcount, MAX_LARGE_BYTES)) is not None:
             self._keep(rows)
         else:
-            self.tables, self.is_escalated = self._tables_written(), may_fit and not self._all_rows
+            self.tables = self._tables_written()
+            self.is_escalated = may_fit and not self._all_rows
 
     def _named_rows(self, session: apsw.Session | None, rowcount: int, most_bytes: int) -> list[TouchedRow] | None:
         """Return all rows, or None if they take more than ``most_bytes`` or cannot be named."""
@@ -232,11 +238,13 @@ class TouchedRows:
         changes: dict[tuple[str, Row], tuple[Any, str, bool]] = {}
         primary: dict[str, list[int]] = {}
         for change in () if session is None else apsw.Changeset.iter(session.changeset()):
-            name, values = folded(change.name), change.old or change.new or ()
+            name = folded(change.name)
+            values = change.old or change.new or ()
             if name not in primary:
                 primary[name] = sorted(change.pk_columns)
             changes[name, _at(values, primary[name])] = values, change.op, change.indirect
-        rows, size = [], 0
+        rows = []
+        size = 0
         for written, group in groupby(self._rowids, itemgetter(0)):
             if (table := self._keys_of(folded(written))) is None:
                 continue
@@ -279,7 +287,8 @@ class TouchedRows:
     def references(self) -> Iterator[tuple[str, int, int, str, int | None]]:
         """Yield the foreign keys that the statement set or cleared, as an access set has them."""
         for row in self.rows:
-            table, key = row.table, 0
+            table = row.table
+            key = 0
             for number, (parent, columns, referenced) in enumerate(table.parents):
                 if row.changes(columns):
                     key = key or table.identity.key(table.identify(row.values))

@@ -41,7 +41,8 @@ class Catalog:
     """The keys and hashed definitions of the tables in one version of the schema. A race only repeats a read."""
 
     def __init__(self, lineage: bytes, definitions: int) -> None:
-        self.lineage, self.definitions = lineage, definitions
+        self.lineage = lineage
+        self.definitions = definitions
         self._keys: dict[str, TableKeys] = {}
         self._hashes: dict[str, int] = {}
 
@@ -89,7 +90,8 @@ class View:
 
     def reset(self, pragmas: Mapping[str, int]) -> None:
         """Discard all writes, and move to the newest snapshot. Raises apsw.Error."""
-        self.content, self._can_undo = None, False
+        self.content = None
+        self._can_undo = False
         self.private.refresh()
         self._pragmas.transaction_ended()
         self._pragmas.set_outside(pragmas)
@@ -180,7 +182,8 @@ class ViewPool:
         """Describe the snapshot of a reader's transaction."""
         definitions = "SELECT value FROM _raftsqlite_meta WHERE key = 'definitions'"
         row: Any = reader.execute(f"SELECT applied_index, lineage, ({definitions}) FROM _raftsqlite_state").get
-        catalog, version = self._catalog, (row[1], int.from_bytes(row[2] or b"", "big"))
+        catalog = self._catalog
+        version = (row[1], int.from_bytes(row[2] or b"", "big"))
         if (catalog.lineage, catalog.definitions) != version:
             catalog = self._catalog = Catalog(*version)
         return CommittedState(reader, row[0], catalog)

@@ -88,16 +88,19 @@ class PageChecksums:
 
     def follow(self) -> None:
         """Take in the new frames. Call it after each commit, before a checkpoint can drop them. Raises OSError."""
-        before, now, self._index = self._index, self.read_index(), None
+        now = self.read_index()
+        before, self._index = self._index, None
         if before is not None and now.salts != before.salts:
             for earlier in filter(None, (each[2] for each in islice(reversed(self._pages.values()), before.frames))):
                 earlier.clear()  # each page's last frame is written back
-            before, self._written_back = before._replace(frames=0), self._serial
+            before = before._replace(frames=0)
+            self._written_back = self._serial
         if before is None or self._take(before.frames, now) != (now.commits - before.commits) % 2**32:
             self._sample()  # another program has checkpointed frames that were never seen here
             if self._take(0, now) is None or self.read_index().salts != now.salts:
                 return
-        self._index, self._written_back = now, self._serial - max(now.frames - now.written_back, 0)
+        self._written_back = self._serial - max(now.frames - now.written_back, 0)
+        self._index = now
 
     def expected(self) -> Expected:
         """Return what the main file may hold, as of the latest :meth:`follow`."""
@@ -114,11 +117,13 @@ class PageChecksums:
         starts = range(1, size + 1, RUN_PAGES * (size // self._limit + 1))
         pages = {size, *self._pages, *(page for start in starts for page in range(start, start + RUN_PAGES))}
         found = read_pages(descriptor, (page for page in pages if 0 < page <= size), self._page_size)
-        self._pages, self._written_back = {page: (0, checksum, None) for page, checksum in found}, self._serial
+        self._pages = {page: (0, checksum, None) for page, checksum in found}
+        self._written_back = self._serial
 
     def _take(self, first: int, index: WalIndex) -> int | None:
         """Record the frames after the ``first``. Return the number of their commits, or None if some are gone."""
-        commits, end = 0, self._serial + index.frames - first
+        commits = 0
+        end = self._serial + index.frames - first
         for page, size, data in read_frames(self.wal.descriptor, first, index.frames, index.salts, self._page_size):
             serial, checksum, earlier = self._pages.pop(page, (end, 0, None))
             if serial <= self._written_back:
@@ -133,5 +138,6 @@ class PageChecksums:
             if size:
                 if size < self._size:
                     self._pages = {number: known for number, known in self._pages.items() if number <= size}
-                commits, self._size = commits + 1, size
+                commits = commits + 1
+                self._size = size
         return commits if self._serial == end else None

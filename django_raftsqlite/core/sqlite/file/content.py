@@ -158,7 +158,8 @@ class _Hashing:
 
     def _feed(self, rows: apsw.Cursor) -> None:
         packer = new_packer(autoreset=False)
-        pack, packed = packer.pack, packer.getbuffer
+        pack = packer.pack
+        packed = packer.getbuffer
         began = monotonic()
         for row in rows:
             pack(row)

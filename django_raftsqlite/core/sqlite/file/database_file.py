@@ -86,7 +86,8 @@ class DatabaseFile:
 
         Raises apsw.Error.
         """
-        pages, free = self.connection.pragma("page_count"), self.connection.pragma("freelist_count")
+        pages = self.connection.pragma("page_count")
+        free = self.connection.pragma("freelist_count")
         return pages * self.layout.page_size, free * self.layout.page_size
 
     def will_shrink(self) -> bool:

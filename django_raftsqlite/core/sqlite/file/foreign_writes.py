@@ -47,7 +47,8 @@ class Watch:
     def note(self) -> None:
         """Record the main file's size and time after this node's own checkpoint, to save a comparison."""
         status = os.fstat(self._connection.files.main.descriptor)
-        self._stamp, self._noted = (status.st_size, status.st_mtime_ns), self.checksums.read_index()
+        self._noted = self.checksums.read_index()
+        self._stamp = status.st_size, status.st_mtime_ns
 
     def check(self) -> None:
         """Raise ForeignWrite unless the files are in place, and have only this connection's changes."""
@@ -81,13 +82,15 @@ class Watch:
             if not self.checksums.complete and index[2:] == self._noted[2:] and index.attempted <= index.written_back:
                 self.unsure = True
                 self._connection.release_memory()  # cached pages may be outdated
-            self._stamp, self._noted = stamp, index
+            self._stamp = stamp
+            self._noted = index
             self._on_match()
 
     def find_mismatch(self) -> Expected | None:
         """Return the expected pages if the file that now has the database's name lacks them. Raises OSError."""
         self.checksums.follow()
-        expected, own = self.checksums.expected(), self._connection.files.main.descriptor
+        expected = self.checksums.expected()
+        own = self._connection.files.main.descriptor
         try:
             if os.path.samestat(os.stat(self._paths[0]), self._opened[0]):  # noqa: PTH116
                 return None if expected.matches(own) else expected

@@ -29,8 +29,11 @@ _TEMPORARY = (
     | apsw.SQLITE_OPEN_DELETEONCLOSE
     | apsw.SQLITE_OPEN_TEMP_DB
 )
-_INDEX_HEADER, _INDEX_BLOCK, _FRAMES_IN_BLOCK = 136, 32_768, 4096
-_WAL_HEADER, _FRAME_HEADER = 32, 24
+_INDEX_HEADER = 136
+_INDEX_BLOCK = 32_768
+_FRAMES_IN_BLOCK = 4096
+_WAL_HEADER = 32
+_FRAME_HEADER = 24
 
 
 def _frames(index: BinaryIO) -> dict[int, int]:
@@ -40,7 +43,8 @@ def _frames(index: BinaryIO) -> dict[int, int]:
         header = index.read(_INDEX_HEADER)
         if header[:48] == header[48:96]:  # the two copies differ while a writer updates the header
             break
-    (last,), (copied,) = struct.unpack_from("=I", header, 16), struct.unpack_from("=I", header, 96)
+    (last,) = struct.unpack_from("=I", header, 16)
+    (copied,) = struct.unpack_from("=I", header, 96)
     skipped = _INDEX_HEADER // 4  # the header takes the place of that many frames in the first block
     pages: list[int] = []
     for block in range((last + skipped - 1) // _FRAMES_IN_BLOCK + 1):
@@ -62,7 +66,8 @@ class _File(apsw.VFSFile):
 
     def _page(self, number: int) -> bytes:
         """Return a page of the snapshot by number, counting from 1."""
-        size, frame = self._page_size, self._frames.get(number)
+        size = self._page_size
+        frame = self._frames.get(number)
         if frame is None:
             data = self._reader.read("main", 0, (number - 1) * size, size)[1]
         else:

@@ -164,7 +164,8 @@ class PrivateConnection:
 
     def _region(self, number: int) -> memoryview:
         while len(self._shared) <= number:
-            address, kind = ctypes.c_void_p(), ctypes.c_char * _REGION_BYTES
+            address = ctypes.c_void_p()
+            kind = ctypes.c_char * _REGION_BYTES
             self.source.get_autocommit()  # raises if the file is closed
             if self._map(self._file, len(self._shared), _REGION_BYTES, 0, ctypes.byref(address)) or not address.value:
                 raise apsw.IOError("the WAL index cannot be mapped")

@@ -18,7 +18,8 @@ _ARCHIVES = (
     (b"\x28\xb5\x2f\xfd", "unzstd"),
     (b"PK\x03\x04", "unzip"),
 )
-_TAR, _TAR_AT = b"ustar", 257
+_TAR = b"ustar"
+_TAR_AT = 257
 _DUMPS = ("PRAGMA", "BEGIN", "CREATE TABLE", "INSERT INTO")
 _HEAD = 512
 

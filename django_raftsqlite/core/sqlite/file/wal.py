@@ -78,7 +78,8 @@ def intact(path: Path, frames: int) -> bool:
         header = file.read(_HEADER_BYTES)
         magic, page_size, salts = _CHECKED_HEADER.unpack_from(header)
         order = ">" if magic & 1 else "<"
-        head, page = Struct(f"{order}2I"), Struct(f"{order}{page_size // 4}I")
+        head = Struct(f"{order}2I")
+        page = Struct(f"{order}{page_size // 4}I")
         checksum = _checksum(Struct(f"{order}6I").unpack_from(header), 0, 0)
         if checksum != _SUMS.unpack_from(header, 24):
             return False
@@ -127,10 +128,12 @@ class WriteAheadLog:
         self._database = connection.filename
         self._path = Path(connection.filename_wal)
         self._durable = durable
-        self._written, self._on_commit = written, on_commit
+        self._written = written
+        self._on_commit = on_commit
         self._pages = 0
         self._frame_bytes: int = _FRAME_BYTES + connection.pragma("page_size")
-        self._syncing, self._writing_back = threading.Lock(), threading.Lock()
+        self._syncing = threading.Lock()
+        self._writing_back = threading.Lock()
         self.lost: str | None = None
         connection.set_wal_hook(self._count)
         if durable:

@@ -228,13 +228,18 @@ def by_key(changeset: bytes, one_write: bool = False) -> bytes:
     is_single = one_write and len([*apsw.Changeset.iter(changeset)]) == 1
     if len(changeset) >= _STREAM_ABOVE or (is_single and changeset[1] <= _MAX_KEY_COLUMNS):  # the number of columns
         return changeset
-    packed, rows, table, respelled = _packer().pack, dict[bytes, Any](), None, []
+    packed = _packer().pack
+    rows = dict[bytes, Any]()
+    table = None
+    respelled = []
     changes: Any = apsw.Changeset.iter(changeset)
     try:
         for change in changes:
-            old, new = change.old, change.new
+            old = change.old
+            new = change.new
             if change.name != table:
-                table, key_of = change.name, itemgetter(*sorted(change.pk_columns))
+                table = change.name
+                key_of = itemgetter(*sorted(change.pk_columns))
                 same_key = key_of([apsw.no_change] * change.column_count)
                 if len(change.pk_columns) > _MAX_KEY_COLUMNS:
                     raise apsw.SQLError("too many columns in the primary key")

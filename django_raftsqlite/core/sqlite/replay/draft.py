@@ -60,7 +60,8 @@ class Draft:
 
     def keep_part(self, part: Part) -> Outcome:
         """Store a part of a large transaction until all parts have arrived."""
-        ledger, state = self.ledger, self.state
+        ledger = self.ledger
+        state = self.state
         whole = RequestId(part.request.origin, part.sequence)
         origin = ledger.origin(whole.origin)
         assert origin is not None
@@ -78,7 +79,8 @@ class Draft:
 
         Aborting one part of a large transaction aborts the whole transaction.
         """
-        ledger, state = self.ledger, self.state
+        ledger = self.ledger
+        state = self.state
         whole = (
             RequestId(operation.request.origin, operation.sequence)
             if isinstance(operation, Part)
@@ -101,7 +103,9 @@ class Draft:
 
     def request_lock(self, logged: LoggedLockRequest) -> Outcome:
         """Take, renew or release a lock as requested, then store the outcome and add it to the running digest."""
-        ledger, state, locks = self.ledger, self.state, self.locks
+        ledger = self.ledger
+        state = self.state
+        locks = self.locks
         ledger.heard_of(logged.request, logged.low_water, state.version, state.time)
         outcome = locks.decide(logged.lock_request)
         self.record(Decision(outcome, changes=locks.digest_bytes(logged.lock_request.name)), logged.request)
@@ -121,7 +125,8 @@ class Draft:
 
     def apply_maintenance(self, item: Item) -> None:
         """Apply a log item that is not a request, such as a protocol upgrade or the registration of an origin."""
-        state, ledger = self.state, self.ledger
+        state = self.state
+        ledger = self.ledger
         digest = new_digest(state.digest)
         digest.update(bytes([item.kind]) + item.payload)
         if item.kind is ItemKind.OPEN_ORIGIN:
@@ -156,7 +161,8 @@ class Draft:
         self.state.protocol = max(self.state.protocol, protocol)
 
     def _use_sqlite(self, build: str, moving: bool) -> None:
-        state, former = self.state, self.state.reference
+        state = self.state
+        former = self.state.reference
         since = former.since if former.build in {"", build} else state.applied_index
         state.reference = Reference(build, moving, since)
         save_reference(self.ledger.connection, state.reference)
@@ -172,11 +178,14 @@ class Draft:
             self.archive = Archive(lineage, self.state.applied_index)
 
     def _change_archive(self, item: Item) -> None:
-        present, index = self.archive, self.state.applied_index
+        present = self.archive
+        index = self.state.applied_index
         if item.kind is ItemKind.BEGIN_ARCHIVE:
             self.archive = present or Archive(item.payload, index)
             return
-        former, name, last = item.payload[:16], item.payload[16:32], int.from_bytes(item.payload[32:], "big")
+        former = item.payload[:16]
+        name = item.payload[16:32]
+        last = int.from_bytes(item.payload[32:], "big")
         if present is not None and present.name == former:  # otherwise the item is a duplicate
             self.left[former] = last, name
             self.archive = Archive(name, last + 1, former)

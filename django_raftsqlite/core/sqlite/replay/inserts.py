@@ -17,7 +17,8 @@ _ONE_ROW = re.compile(r'INSERT INTO "(\w+)" \([\w", ]+\) VALUES \([?, ]+\)(?: RE
 """The form of the statement that ``Model.objects.create()`` sends."""
 
 _MAX_CACHED = 1024
-_INTEGER, _FLOAT = struct.Struct(">Bq"), struct.Struct(">Bd")
+_INTEGER = struct.Struct(">Bq")
+_FLOAT = struct.Struct(">Bd")
 _NEWEST_CHANGE = f"SELECT * FROM {CHANGES} ORDER BY id DESC LIMIT 1"
 _CHANGE_HEADER = b"T\4\1\0\0\0" + CHANGES.encode() + bytes([0, apsw.SQLITE_INSERT, 1])  # 1: a trigger wrote it
 
@@ -96,7 +97,8 @@ class Inserts:
 
 def _encoded(value: SQLiteValue) -> bytes:
     if isinstance(value, str):
-        value, kind = value.encode(), b"\3"
+        value = value.encode()
+        kind = b"\3"
     elif isinstance(value, int):
         return _INTEGER.pack(1, value)
     elif value is None:

@@ -75,7 +75,8 @@ class Ledger:
         """
         origin = self._mutable(request.origin)
         origin.low_water = max(origin.low_water, min(low_water, request.sequence))
-        origin.version, origin.time = version, time
+        origin.version = version
+        origin.time = time
 
     def keep(self, request: RequestId, outcome: bytes, version: int) -> None:
         """Store a request's encoded outcome, and the database ``version`` after it, so that it is not run again."""
@@ -86,7 +87,8 @@ class Ledger:
 
     def save(self) -> None:
         """Write the changed origins and the new outcomes, and delete the outcomes that are no longer needed."""
-        execute, executemany = self.connection.execute, self.connection.executemany
+        execute = self.connection.execute
+        executemany = self.connection.executemany
         for name, origin in self._changed.items():
             before = self._committed.get(name)
             if before is not None and (origin is None or name in self._reopened):

@@ -29,7 +29,8 @@ NEW_LINEAGE = 2**32
 """The number of fencing tokens to skip after a restore or recovery, so that no token of a lost entry is reused."""
 
 
-EARLIEST_CLOCK, LATEST_CLOCK = 2**40, 2**43
+EARLIEST_CLOCK = 2**40
+LATEST_CLOCK = 2**43
 """The range of plausible wall clocks, in milliseconds since the Unix epoch: the years 2004 to 2248."""
 
 OVERDUE_SHARE = 0.5
@@ -183,7 +184,8 @@ class Locks:
         self._changed: dict[str, Line] = {}
         self._last = known.last
         self._stood = known.stood
-        self._count, self._earliest = known.count, known.earliest
+        self._count = known.count
+        self._earliest = known.earliest
         self._possibly_ended: list[str] | None = []
         self.step(before, time)
 
@@ -240,15 +242,13 @@ class Locks:
             mine = Claim(
                 request.name, self._next(), False, request.owner, self.now + request.lease, request.lease, request.who
             )
-        first = not any(claim.held or claim.number < mine.number for claim in others) if mine is not None else False
-        if mine is not None and not mine.held and first and request.act is not LockAction.RENEW:
-            mine = mine._replace(number=self._next(), held=True)  # granted only on request, so the owner is alive
         if mine is not None:
+            if not mine.held and request.act is not LockAction.RENEW and _is_first(mine, others):
+                mine = mine._replace(number=self._next(), held=True)  # granted only on request, so the owner is alive
             others = tuple(sorted((*others, mine), key=lambda claim: (not claim.held, claim.number)))
             self._earliest = min(self._earliest, mine.until)
         self._change(request.name, others)
-        token = mine.number if mine is not None and mine.held else 0
-        return Outcome(Status.DONE, Result(None, [(token, others[0].who if others else "")]))
+        return _outcome(mine, others)
 
     def to_builtins(self) -> list[dict[str, Any]]:
         """Return a dictionary for each lock that has a holder or waiter. "seconds" is the time until expiry."""
@@ -286,7 +286,8 @@ class Locks:
         ``clock`` is 0, implausible or too low, the tokens instead jump ahead by :data:`NEW_LINEAGE`.
         """
         self._changed = dict.fromkeys(self._known.lines.keys() | self._changed.keys(), ())
-        self._count, self._possibly_ended = 0, None
+        self._count = 0
+        self._possibly_ended = None
         last = max(self._last, other)
         usable = EARLIEST_CLOCK < clock < LATEST_CLOCK and clock * 1000 > last
         self._last = clock * 1000 if usable else last + NEW_LINEAGE
@@ -304,7 +305,8 @@ class Locks:
             self._save_claims(connection)
         elif (self._last, self._stood) == (known.last, known.stood):
             return known
-        lines, earliest = known.lines | self._changed, self._earliest
+        lines = known.lines | self._changed
+        earliest = self._earliest
         for name in [name for name, line in self._changed.items() if not line]:
             del lines[name]
         if self.now >= earliest:
@@ -381,3 +383,13 @@ def read_left(connection: apsw.Connection, fence: Fence) -> int | None:
     claims = [claim for claim in read_claims(connection, fence.name) if claim.held and claim.number == fence.token]
     left = sum(claim.until for claim in claims) + load_number(connection, "stood") - read_time(connection)
     return left - 2 * MAX_STEP_MS if claims and left > 0 else None
+
+
+def _is_first(waiter: Claim, others: Line) -> bool:
+    """Return whether nobody holds the lock, and nobody has waited longer."""
+    return not any(claim.held or claim.number < waiter.number for claim in others)
+
+
+def _outcome(mine: Claim | None, line: Line) -> Outcome:
+    token = mine.number if mine is not None and mine.held else 0
+    return Outcome(Status.DONE, Result(None, [(token, line[0].who if line else "")]))

@@ -296,7 +296,8 @@ class StateMachine:
         Pass ``brief`` on a thread that must not block. The batch then accepts only direct INSERTs of one row, is
         interrupted after :data:`BRIEF_SECONDS`, and runs no checkpoint.
         """
-        self._batching, self._brief = True, brief
+        self._batching = True
+        self._brief = brief
         try:
             seconds, steps = (BRIEF_SECONDS, None) if brief else (MAX_BATCH_SECONDS, _BATCH_STEPS)
             with TimeLimit(self._connection, seconds, steps):
@@ -307,7 +308,10 @@ class StateMachine:
             self._recover()
             raise
         finally:
-            self._batching, self._brief, self._batch, self.work = False, False, None, None
+            self._batching = False
+            self._brief = False
+            self._batch = None
+            self.work = None
         if not brief:
             self.file.wal.committed()
 
@@ -346,7 +350,8 @@ class StateMachine:
             self.file.wal.repair()
             answers = self._apply(index, term, decode_entry(data), forced)
         except Exception as error:
-            work, committing, self.work = self.work, self._committing, None
+            work, self.work = self.work, None
+            committing = self._committing
             self._recover()
             node_fault = self._fault(error)
             cause = cause_of(node_fault) if index > self.applied_index else None
@@ -359,7 +364,10 @@ class StateMachine:
             self._recover()
             raise
         finally:
-            self._failed, self._last_abort, self._committing, self.work = {}, 0, False, None
+            self._failed = {}
+            self._last_abort = 0
+            self._committing = False
+            self.work = None
         self.file.wal.committed()
         return answers
 
@@ -460,7 +468,8 @@ class StateMachine:
 
     def _join(self, index: int, term: int, entry: Entry) -> list[tuple[RequestId, Outcome]]:
         """Apply an entry within the SQLite transaction of the current batch."""
-        items, draft = self._decode(entry), self._batch
+        items = self._decode(entry)
+        draft = self._batch
         for _, _, operation in items:
             if not isinstance(operation, LoggedTransaction) or not self._runner.may_share(operation):
                 raise NotBatchable
@@ -529,7 +538,9 @@ class StateMachine:
         self.will_show(draft.state.applied_index)
         self._runner.commit()
         self._shown = self._showing
-        self.state, self._locks, self.holders = draft.state, locks, draft.holders
+        self.state = draft.state
+        self._locks = locks
+        self.holders = draft.holders
         self.last_abort = self._last_abort or self.last_abort
         self.verifications = draft.verifications
         self._origins = draft.ledger.merged()
@@ -593,7 +604,8 @@ class StateMachine:
         return [(item, seen, _wanted(item)) for item, seen in map(without_seen, entry.items)]
 
     def _draft(self, index: int, term: int, entry: Entry) -> Draft:
-        state, ledger = self.state.at(index, term, entry.time), Ledger(self._connection, self._origins)
+        state = self.state.at(index, term, entry.time)
+        ledger = Ledger(self._connection, self._origins)
         locks = Locks(self._locks, self.state.time, state.time)
         parts = PartTable(self._connection, self._parted)
         return Draft(state, ledger, parts, entry.solo, self.archive, locks, self.holders)
@@ -634,7 +646,8 @@ class StateMachine:
         *,
         suspected: bool,
     ) -> Outcome:
-        request, state = operation.request, draft.state
+        request = operation.request
+        state = draft.state
         draft.ledger.heard_of(request, operation.low_water, state.version, state.time)
         parted = not isinstance(operation, LoggedTransaction)
         try:

@@ -266,7 +266,8 @@ class PartTable:
 
     def content(self, parted: Parted) -> Iterator[bytes]:
         """Yield the stored parts' bytes in order. Raises Incomplete if a part is missing or the hash is wrong."""
-        digest, size = hashlib.sha256(), 0
+        digest = hashlib.sha256()
+        size = 0
         for number, (checksum, data) in enumerate(self._rows(parted)):
             if checksum != _checksum(data):
                 # Unlike a missing part, this damage does not follow from the log: other nodes have an intact part.

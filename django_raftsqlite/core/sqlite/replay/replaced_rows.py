@@ -42,7 +42,8 @@ class ReplacedRows:
 
     def before(self, statements: Statements, *, defines: bool) -> list[tuple[str, int]]:
         """Return the tables that a transaction puts at risk, for :meth:`after`. If it ``defines``, any may be."""
-        tables, reached = self._watched if defines else self._with_second_key, self._always
+        tables = self._watched if defines else self._with_second_key
+        reached = self._always
         for sql in filter(replaces, (statement.sql for statement in statements)) if tables else ():
             reached = tables if defines else {target_table(sql), *reached, *self._indirect}
         with suppress(apsw.SQLError):  # raw SQL has dropped the feed's tables, on all nodes

@@ -89,7 +89,8 @@ class Replacer:
         tables.create(connection)  # a file from another site may lack the package's tables
         connection.execute("BEGIN IMMEDIATE")
         try:
-            stored, former = tables.load_state(connection), self._machine.state
+            stored = tables.load_state(connection)
+            former = self._machine.state
             state = replace(
                 stored,
                 applied_index=index,
@@ -158,8 +159,10 @@ class Replacer:
         Both are copied, because SQLite ties a process's -shm to the main file's inode. The speculative connection and
         the readers are treated as for :meth:`replace`. Raises NoSpace, NodeFault, OSError and apsw.Error.
         """
-        file, state = self._file, self._machine.state
-        main, wal = Path(file.connection.filename), Path(file.connection.filename_wal)
+        file = self._file
+        state = self._machine.state
+        main = Path(file.connection.filename)
+        wal = Path(file.connection.filename_wal)
         file.connection.execute("BEGIN IMMEDIATE")  # keeps other programs from committing or truncating the WAL
         try:
             file.watch.check_commits()
@@ -188,13 +191,17 @@ class Replacer:
         """
         self._machine.statement = "a restore"
         staged = self._file.path.with_name(f"{self._file.path.name}-restore")
-        state, ledger, locks, request = draft.state, draft.ledger, draft.locks, restore.request
+        state = draft.state
+        ledger = draft.ledger
+        locks = draft.locks
+        request = restore.request
         try:
             assemble(draft.parts.content(restore.parted), staged, self._file.mode)
             problem = unfit(staged, self._file.layout)
             if problem is not None:
                 return Decision(Outcome(Status.ERROR, code=apsw.SQLITE_NOTADB, message=problem))
-            state.lineage, state.last = restore.lineage, request.to_bytes()
+            state.lineage = restore.lineage
+            state.last = request.to_bytes()
             state.version += 1
             draft.defined()
             if state.protocol >= LOCKS_SINCE:
@@ -227,7 +234,8 @@ class Replacer:
         return None
 
     def _copy_pages(self, copy: Path, check_cancelled: Callable[[], object]) -> None:
-        copied, applied = inspect_copy(copy), self._machine.applied_index
+        copied = inspect_copy(copy)
+        applied = self._machine.applied_index
         if copied.index <= applied or copied.layout != self._file.layout:
             raise NodeFault(
                 f"a copy at entry {copied.index} with {copied.layout} cannot replace the database at entry {applied}"

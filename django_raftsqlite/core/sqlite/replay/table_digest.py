@@ -57,12 +57,14 @@ class ReachedTables:
             self._calls |= text.names
             self._words |= text.words
         self._unscanned.clear()
-        calls, reaches = defaultdict[str, set[str]](set), defaultdict[str, set[str]](set)
+        calls = defaultdict[str, set[str]](set)
+        reaches = defaultdict[str, set[str]](set)
         rows: Any = self._connection.execute(
             "SELECT type, tbl_name, sql FROM sqlite_schema WHERE type <> 'index' AND sql NOT NULL"
         ).fetchall()
         for kind, stored, sql in rows:
-            table, text = stored.lower(), scan(sql)
+            table = stored.lower()
+            text = scan(sql)
             calls[table] |= text.names
             if kind != "table":
                 reaches[table] |= text.words

@@ -119,7 +119,9 @@ class TransactionRunner:
         self._pragmas = StatePragmas(connection)
         self._replaced: ReplacedRows | None = None
         self._changed_schema = False
-        self._protocol, self._keyed, self._moving = 0, False, False
+        self._protocol = 0
+        self._keyed = False
+        self._moving = False
         self.statement = ""
         self.c_functions: frozenset[str] = frozenset()
 
@@ -218,12 +220,14 @@ class TransactionRunner:
 
         Raises TransactionLost, NodeFault, or SQLite's error if that error is a fault of the node.
         """
-        pragmas, protocol = transaction.pragmas, state.protocol
+        pragmas = transaction.pragmas
+        protocol = state.protocol
         if not solo and (
             transaction.solo or pragmas.get("foreign_keys", STATE["foreign_keys"]) != STATE["foreign_keys"]
         ):
             return _failed(StatementError(apsw.SQLITE_ERROR, "this transaction must be alone in its log entry"))
-        self._protocol, self._keyed = protocol, protocol >= KEYED_DIGESTS_SINCE
+        self._protocol = protocol
+        self._keyed = protocol >= KEYED_DIGESTS_SINCE
         self._moving = state.reference.moving
         digested = self._thoroughly if self._moving else self._digested
         done = verbs(transaction.statements)
@@ -299,7 +303,8 @@ class TransactionRunner:
                     announce_statistics(self._connection)
                 digest = hashlib.blake2b(digest_size=32)
                 feed_schema(digest, self._connection)
-                decision.changes, decision.partial = digest.digest(), True
+                decision.changes = digest.digest()
+                decision.partial = True
                 self._rowids.forget()
             return decision
         if self._protocol < BOUNDED_SINCE:
@@ -379,7 +384,8 @@ class TransactionRunner:
     def _counted(self, decision: Decision) -> Decision:
         """Put the number of rows written, instead of a hash of the rows, into ``decision``, and return it."""
         if decision.changed:
-            decision.changes, decision.partial = self._count(), True
+            decision.changes = self._count()
+            decision.partial = True
         return decision
 
     def _count(self) -> bytes:
@@ -452,8 +458,10 @@ class TransactionRunner:
         return Decision(Outcome(Status.DONE, answer), rowcounts, changed=True)
 
     def _run_groups(self, position: int, transaction: LoggedTransaction, suspected: bool) -> Decision:
-        connection, statements = self._connection, iter(transaction.statements)
-        groups, rowcounts = [], []
+        connection = self._connection
+        statements = iter(transaction.statements)
+        groups = []
+        rowcounts = []
         for size in transaction.groups:
             connection.execute("SAVEPOINT _raftsqlite_group")
             group = self._run_group(position, list(islice(statements, size)), suspected)
@@ -475,7 +483,8 @@ class TransactionRunner:
                 break
             self._recorder.check_size()
         if kept and self._open_foreign_keys():
-            answers[-1], kept = _DEFERRED_FAILED, False
+            answers[-1] = _DEFERRED_FAILED
+            kept = False
         if not kept:
             self._connection.execute("ROLLBACK TO _raftsqlite_group")
         return answers

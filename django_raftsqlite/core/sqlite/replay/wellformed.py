@@ -35,9 +35,7 @@ def check_item(kind: ItemKind, payload: object, name: object, solo: object) -> N
         raise ValueError("a request's id must be bytes, and its solo flag a boolean")
     try:
         request = _request(kind, payload, solo)
-        if type(request.origin) is not bytes or len(request.origin) != 16:
-            raise ValueError("an origin must have 16 bytes")
-        _check_numbers((request.sequence,))
+        _check_request(request)
     except (MalformedEntry, TypeError) as error:
         raise ValueError(str(error)) from error
     if request.to_bytes() != name:
@@ -81,9 +79,16 @@ def _check_numbers(numbers: Iterable[object]) -> None:
         raise ValueError("a number is out of range")
 
 
+def _check_request(request: RequestId) -> None:
+    if type(request.origin) is not bytes or len(request.origin) != 16:
+        raise ValueError("an origin must have 16 bytes")
+    _check_numbers((request.sequence,))
+
+
 def _check_transaction(transaction: LoggedTransaction) -> None:
     _check_numbers((transaction.low_water,))
-    base, pragmas = transaction.base, transaction.pragmas
+    base = transaction.base
+    pragmas = transaction.pragmas
     if base is not None:
         _check_numbers((base.version,))
         if (type(base.lineage), type(base.last)) != (bytes, bytes):
@@ -97,6 +102,10 @@ def _check_transaction(transaction: LoggedTransaction) -> None:
     _check_locks(transaction)
     if type(transaction.solo) is not bool:
         raise ValueError("a transaction's solo flag must be a boolean")
+    _check_statements(transaction)
+
+
+def _check_statements(transaction: LoggedTransaction) -> None:
     for sql, parameters, clock, seed, expect, counts in transaction.statements:
         if type(sql) is not str or type(clock) is not int or type(seed) is not int:
             raise ValueError("a statement's SQL must be text, and its clock and seed integers")

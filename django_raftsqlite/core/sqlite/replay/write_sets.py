@@ -55,7 +55,8 @@ def store_lock_state(connection: apsw.Connection, payload: bytes, state: State) 
             connection.execute(*write)
         state.version += connection.execute("SELECT * FROM sqlite_sequence").fetchall() != before
     if revoked:
-        store, index = "INSERT OR REPLACE INTO _raftsqlite_meta VALUES (?, ?)", state.applied_index.to_bytes(8, "big")
+        store = "INSERT OR REPLACE INTO _raftsqlite_meta VALUES (?, ?)"
+        index = state.applied_index.to_bytes(8, "big")
         connection.executemany(store, [(f"revoked {owner}", index) for owner in revoked])
         oldest = f"SELECT value {_REVOKED} ORDER BY value DESC LIMIT 1 OFFSET {REVOCATIONS_KEPT}"
         if (horizon := connection.execute(oldest).get) is not None:
@@ -86,7 +87,9 @@ def row_hash(values: Row) -> int:
 
 def hash_rows(connection: apsw.Connection, select: str, keys: Iterable[Sequence[SQLiteValue]]) -> int:
     """Return the hash of the rows that a query finds for some keys. A row with invalid text counts as missing."""
-    hashed, cursor, remaining = 0, connection.cursor(), iter(keys)
+    hashed = 0
+    cursor = connection.cursor()
+    remaining = iter(keys)
     while True:
         try:
             for row in cursor.executemany(select, remaining):

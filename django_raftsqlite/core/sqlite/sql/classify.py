@@ -212,11 +212,7 @@ def _by_verb(sql: str, verb: str) -> Classified:
 
 def _pragma(connection: apsw.Connection, sql: str, verb: str) -> Classified:
     # A pragma is never prepared here, because many pragmas act during preparation (https://sqlite.org/pragma.html).
-    words = list(tokens(sql))
-    if any(before.text == ";" != word.text for before, word in pairwise(dropwhile(lambda w: w.text == ";", words))):
-        raise ProgrammingError(_STACKED)
-    words = [word for word in words if word.text != ";"]
-    schema, name, value = _pragma_parts(words)
+    schema, name, value = _pragma_parts(_single_statement(sql))
     if name is None:
         raise ProgrammingError(f"Not a PRAGMA statement: {sql!r}")
     ruling = pragmas.rule(name, value)
@@ -224,7 +220,7 @@ def _pragma(connection: apsw.Connection, sql: str, verb: str) -> Classified:
         return Classified(Kind.LOCAL, verb, pragma=(name, value), private=True)
     if ruling is Rule.IF_SO_ALREADY:
         present = connection.execute(f"PRAGMA {name}").fetchone()
-        if present is not None and str(present[0]).lower().replace("-", "") == (value or "").lower().replace("-", ""):
+        if present is not None and _same_setting(str(present[0]), value or ""):
             # Running the assignment would request the change, so run the query form, which has the same answer.
             return Classified(Kind.LOCAL, verb, pragma=(name, None))
     if ruling not in _PRAGMA_KINDS:
@@ -243,6 +239,14 @@ _PRAGMA_KINDS: Final = {
 }
 
 
+def _single_statement(sql: str) -> list[Token]:
+    """Return the tokens of a statement without its semicolons. Raises ProgrammingError if another one follows."""
+    words = list(tokens(sql))
+    if any(before.text == ";" != word.text for before, word in pairwise(dropwhile(lambda w: w.text == ";", words))):
+        raise ProgrammingError(_STACKED)
+    return [word for word in words if word.text != ";"]
+
+
 def _pragma_parts(words: list[Token]) -> tuple[str | None, str | None, str | None]:
     """Return the (schema, name, value) of `PRAGMA [schema.]name [= value | (value)]`."""
     rest = words[1:]
@@ -256,6 +260,10 @@ def _pragma_parts(words: list[Token]) -> tuple[str | None, str | None, str | Non
         rest = rest[1:-1] if rest[0].text == "(" and rest[-1].text == ")" else rest[1:]
         return schema, name, "".join(word.name for word in rest)
     return schema, name, None
+
+
+def _same_setting(present: str, requested: str) -> bool:
+    return present.lower().replace("-", "") == requested.lower().replace("-", "")
 
 
 def _write(connection: apsw.Connection, sql: str, verb: str) -> Classified:
@@ -399,7 +407,8 @@ class _Prepared:
 
     def note(self, action: int, third: str | None, fourth: str | None, schema: str | None, within: object) -> int:
         """Record an action. This method is SQLite's authorizer."""
-        table, name = (third or "").lower(), (fourth or "").lower()
+        table = (third or "").lower()
+        name = (fourth or "").lower()
         self.selects |= action == apsw.SQLITE_SELECT
         if within:
             self.writes_within |= action in _ROW_ACTIONS
@@ -437,7 +446,8 @@ def _prepare(connection: apsw.Connection, sql: str) -> _Prepared:
 
 
 def _prepare_once(connection: apsw.Connection, sql: str) -> _Prepared:
-    found, tail = _Prepared(), ""
+    found = _Prepared()
+    tail = ""
 
     def tracer(_cursor: apsw.Cursor, first: str, _bindings: object) -> bool:
         nonlocal tail

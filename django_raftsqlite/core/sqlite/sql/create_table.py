@@ -77,7 +77,8 @@ class ColumnClauses(NamedTuple):
 def split(sql: str) -> tuple[str, str, str]:
     """Return the texts before, between and after the first parentheses."""
     marks = (start for start, token in outer_tokens(sql) if token.text in {"(", ")"})
-    opening, closing = next(marks), next(marks)
+    opening = next(marks)
+    closing = next(marks)
     return sql[:opening], sql[opening + 1 : closing], sql[closing + 1 :]
 
 
@@ -106,7 +107,8 @@ def _clauses(definition: str) -> Iterator[Clause]:
         and words[place + 1] != "DEFERRABLE"
     ]
     for first, following in pairwise([0, *firsts, len(located)]):
-        start, (last, token) = located[first][0], located[following - 1]
+        start = located[first][0]
+        last, token = located[following - 1]
         sql = definition[start : last + len(token.text)]
         if words[first] == "CONSTRAINT":
             yield Clause(column, words[first + 2], located[first + 1][1].name, sql)

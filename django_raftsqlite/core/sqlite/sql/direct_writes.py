@@ -115,13 +115,16 @@ class Schema:
         if verb == "REINDEX":
             return not self.computing
         if verb in {"CREATE", "ALTER", "DROP"}:
-            # A direct write is prepared on a read-only connection, which cannot prepare DROP TRIGGER.
-            concerned = self.reacting | {"trigger"} if verb == "DROP" else self.computing
-            names = [token.name.lower() for token in tokens(sql)]
-            if names[:2] == ["create", "virtual"]:  # the author's connection may have a module that apply lacks
-                return False
-            return concerned.isdisjoint(names) and self.plain.issuperset(_calls(sql)) and is_bounded(sql)
+            return self._is_direct_definition(sql, verb)
         return True
+
+    def _is_direct_definition(self, sql: str, verb: str) -> bool:
+        # A direct write is prepared on a read-only connection, which cannot prepare DROP TRIGGER.
+        concerned = self.reacting | {"trigger"} if verb == "DROP" else self.computing
+        names = [token.name.lower() for token in tokens(sql)]
+        if names[:2] == ["create", "virtual"]:  # the author's connection may have a module that apply lacks
+            return False
+        return concerned.isdisjoint(names) and self.plain.issuperset(_calls(sql)) and is_bounded(sql)
 
     def may_hide_counting(self, sql: str) -> bool:
         """Return whether a statement may read the connection's counters through a trigger, default or view."""
@@ -213,30 +216,17 @@ def _read(connection: SQLiteConnection, known: KnownSchema) -> Schema:
     query = f"SELECT type, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL AND {NOT_DERIVED}"
     stored: Any = connection.execute(query).fetchall()
     rows = [(kind, table.lower(), sql) for kind, table, sql in stored]
-    running, computing = set(), set()
-    counting = ""
-    borrowing: dict[str, frozenset[str]] = {}
-    for kind, table, sql in rows:
-        calls, bounded, counts, c_functions = _examine(sql)
-        if kind in {"trigger", "view"} or counts:
-            running.add(table)
-        elif sql.startswith("CREATE VIRTUAL") or not (bounded and calls <= direct):
-            computing.add(table)
-        counting += f"{sql}\n" if counts else ""
-        if c_functions:
-            borrowing[table] = c_functions.union(borrowing.get(table, ()))
+    running, computing, counting, borrowing = _code_in(rows, direct)
     references = known.foreign_keys(connection, stored, cookie)
     acting = [(parent, child) for parent, child, acts, _ in references if acts]
     searched = _with_parents({parent for parent, _, _, indexed in references if not indexed}, acting)
-    # With ON CONFLICT REPLACE in its definition, any write to a table may delete rows.
-    running |= {table for _, table, sql in rows if table in searched and replaces(sql)}
+    running |= _replacing_tables(rows, searched)
     keys: Any = ((table, key) for table in searched for (key,) in connection.execute(_KEYS, (table,)))
     reacting = _with_parents(running | computing, acting)
-    views = {folded(table) for kind, table, sql in stored if kind == "view" or sql.startswith("CREATE VIRTUAL")}
+    views = _views_and_virtual_tables(stored)
     modules: Any = connection.execute("SELECT lower(name) FROM pragma_module_list WHERE name NOT LIKE 'json%'")
     indirect = connection.registry.foreign.union(views, *modules)
-    triggered = (folded(table) for kind, table, _ in stored if kind == "trigger")
-    spreading = frozenset([*views, *triggered, *(parent for parent, _ in acting)])
+    spreading = views | _tables_that_change_others(stored, acting)
     return Schema(
         definitions,
         cookie,
@@ -253,6 +243,47 @@ def _read(connection: SQLiteConnection, known: KnownSchema) -> Schema:
         _grouped(acting),
         frozenset(folded(table) for _, table, sql in stored if uses_fail(sql)),
     )
+
+
+def _code_in(
+    rows: list[tuple[str, str, str]], direct: frozenset[str]
+) -> tuple[set[str], set[str], str, dict[str, frozenset[str]]]:
+    """Sort the definitions in ``rows`` by the code that they run, given the functions that are ``direct``.
+
+    Return the tables that run statements or read counters, those that compute with other functions, the definitions
+    that read counters, and each table's functions that rely on the C library.
+    """
+    running = set()
+    computing = set()
+    counting = ""
+    borrowing: dict[str, frozenset[str]] = {}
+    for kind, table, sql in rows:
+        calls, bounded, counts, c_functions = _examine(sql)
+        if kind in {"trigger", "view"} or counts:
+            running.add(table)
+        elif sql.startswith("CREATE VIRTUAL") or not (bounded and calls <= direct):
+            computing.add(table)
+        counting += f"{sql}\n" if counts else ""
+        if c_functions:
+            borrowing[table] = c_functions.union(borrowing.get(table, ()))
+    return running, computing, counting, borrowing
+
+
+def _replacing_tables(rows: list[tuple[str, str, str]], among: frozenset[str]) -> set[str]:
+    """Return the tables with ON CONFLICT REPLACE in their definitions, to which any write may delete rows."""
+    return {table for _, table, sql in rows if table in among and replaces(sql)}
+
+
+def _views_and_virtual_tables(stored: list[Any]) -> frozenset[str]:
+    return frozenset(
+        folded(table) for kind, table, sql in stored if kind == "view" or sql.startswith("CREATE VIRTUAL")
+    )
+
+
+def _tables_that_change_others(stored: list[Any], acting: list[tuple[str, str]]) -> set[str]:
+    """Return the tables that have triggers, or are the parents of ``acting`` foreign keys."""
+    triggered = {folded(table) for kind, table, _ in stored if kind == "trigger"}
+    return triggered | {parent for parent, _ in acting}
 
 
 def _grouped(pairs: Iterable[tuple[str, str]]) -> dict[str, list[str]]:
@@ -302,7 +333,8 @@ def _calls(sql: str) -> Iterator[str]:
     """Yield the functions and collations that a DDL statement names, in lower case, and possibly other names too."""
     words = [token for token in tokens(sql) if token.text != ";"]
     # In CREATE TABLE, a parenthesis directly inside the column list follows a type or a referenced table, not a call.
-    depth, min_depth = 0, 2 if [word.text.upper() for word in words[:2]] == ["CREATE", "TABLE"] else 1
+    min_depth = 2 if [word.text.upper() for word in words[:2]] == ["CREATE", "TABLE"] else 1
+    depth = 0
     for word, following in pairwise([*words, Token("other", "")]):
         upper = word.text.upper() if word.kind == "word" else ""
         if word.text in {"(", ")"}:

@@ -31,8 +31,11 @@ def narrowed_write(sql: str, columns: Sequence[str], keys: Collection[Row]) -> t
     """Restrict an UPDATE or DELETE to some rows. Also return whether it *picks* rows, by a LIMIT, min() or max()."""
     starts, written = zip(*(each for each in located_tokens(sql) if each[1].text != ";"), strict=True)
     words = [token.text.upper() for token in written]
-    alias, clause, picks = target_table(sql), "WITH", False
-    where, end = None, starts[-1] + len(written[-1].text)
+    alias = target_table(sql)
+    clause = "WITH"
+    picks = False
+    where = None
+    end = starts[-1] + len(written[-1].text)
     openers: list[str] = []  # the word before each open parenthesis
     for place, word in enumerate(words):
         if word == "(":
@@ -46,7 +49,8 @@ def narrowed_write(sql: str, columns: Sequence[str], keys: Collection[Row]) -> t
         elif word in {"RETURNING", "ORDER", "LIMIT"}:
             end = min(end, starts[place])
         elif word == "WHERE":
-            where, clause = starts[place], word
+            where = starts[place]
+            clause = word
         elif (word in DML and clause == "WITH") or (word, clause) in {("SET", "UPDATE"), ("FROM", "SET")}:
             clause = word
     condition = "1" if where is None else sql[where + len("WHERE") : end]
@@ -72,11 +76,19 @@ def _staying_picked(condition: str, alias: str, key: Sequence[str]) -> str:
     inner = without_comments(condition[outer[-2][0] + 1 : outer[-1][0]]).strip()
     if len(words) == 2:
         return f"({_staying_picked(inner, alias, key)})"
-    *left, operator = (folded(token.name) for _, token in outer[:-2])
-    is_key = left[:-1] in ([], [alias, "."]) and any(left[-1:] == [folded(each.strip('"'))] for each in key)
-    is_correlated = (alias, ".") in pairwise(folded(token.name) for token in tokens(inner))
-    if not is_key or operator not in {"in", "="} or is_correlated:
+    if not _compares_key([folded(token.name) for _, token in outer[:-2]], alias, key) or _is_correlated(inner, alias):
         return condition
     for found in reversed([*_PICK.finditer(masked(inner))]):
         inner = inner[: found.start()] + inner[found.end() :]
     return f"{condition[: outer[-3][0]]} IN ({inner})"
+
+
+def _compares_key(names: list[str], alias: str, key: Sequence[str]) -> bool:
+    """Return whether the words before a subquery are a column of the key, followed by IN or an equals sign."""
+    *left, operator = names
+    is_key = left[:-1] in ([], [alias, "."]) and any(left[-1:] == [folded(each.strip('"'))] for each in key)
+    return is_key and operator in {"in", "="}
+
+
+def _is_correlated(subquery: str, alias: str) -> bool:
+    return (alias, ".") in pairwise(folded(token.name) for token in tokens(subquery))

@@ -83,21 +83,39 @@ def parse_locking_select(sql: str) -> LockingSelect | None:
     last = outer[-1][0] + len(outer[-1][1].text)
     if "FROM" not in words or not _COMBINING.isdisjoint(words) or min(markers(sql), default=0) < last:
         return None
-    begin, ending = words["FROM"], min(words.get("ORDER", last), words.get("LIMIT", last))
+    begin = words["FROM"]
+    ending = min(words.get("ORDER", last), words.get("LIMIT", last))
     where = words.get("WHERE", ending)
     tables = _sources([token for start, token in outer if begin <= start < where])
-    options = _OPTIONS.search(sql, last)
-    of = [unquote(name.replace("=", "%")) for name in options[2].split()] if options else []
+    of, no_key = _marker_options(sql, last)
     if not tables.keys() >= set(of):
         return None
     condition = sql[where + len("WHERE") : ending] if "WHERE" in words else "1"
     locked = {alias: tables[alias] for alias in of or tables}
-    limit, offset, marker = None, 0, " " + sql[min(markers(sql)) :]
-    if sliced := SLICE.fullmatch(sql, words.get("LIMIT", last), last):
-        last, limit, offset = sliced.start(), None if sliced[1] == "-1" else int(sliced[1]), int(sliced[2] or 0)
-    parts = sql[:begin], sql[begin:where], condition, sql[ending:last]
-    has_slice, no_key = "LIMIT" in words and not sliced, bool(options and options[1])
+    marker = " " + sql[min(markers(sql)) :]
+    end, limit, offset = _numeric_slice(sql, words.get("LIMIT", last), last)
+    parts = sql[:begin], sql[begin:where], condition, sql[ending:end]
+    has_slice = "LIMIT" in words and end == last
     return LockingSelect(*parts, limit, offset, has_slice, locked, no_key, marker)
+
+
+def _marker_options(sql: str, start: int) -> tuple[list[str], bool]:
+    """Return the names after ``OF``, and whether the marker stands for ``FOR NO KEY UPDATE``."""
+    options = _OPTIONS.search(sql, start)
+    if options is None:
+        return [], False
+    return [unquote(name.replace("=", "%")) for name in options[2].split()], bool(options[1])
+
+
+def _numeric_slice(sql: str, start: int, end: int) -> tuple[int, int | None, int]:
+    """Return where the text before a LIMIT clause of plain numbers ends, and the clause's limit and offset.
+
+    If the text from ``start`` to ``end`` is no such clause, return ``end``, no limit and no offset.
+    """
+    sliced = SLICE.fullmatch(sql, start, end)
+    if sliced is None:
+        return end, None, 0
+    return start, None if sliced[1] == "-1" else int(sliced[1]), int(sliced[2] or 0)
 
 
 def _sources(clause: list[Token]) -> dict[str, str]:

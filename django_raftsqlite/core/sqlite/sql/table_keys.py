@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby, pairwise
 from operator import methodcaller
@@ -18,6 +18,8 @@ from ..service_tables import DERIVED, NAMED_BY_UNIQUE_KEY
 from ..text import folded, outer_tokens, quoted, tokens
 from . import create_table
 
+_DEFINITIONS = "SELECT type, name, sql FROM sqlite_schema WHERE tbl_name = ? COLLATE NOCASE"
+_FOREIGN_KEYS = 'SELECT id, "table", "from", "to" FROM pragma_foreign_key_list(?) ORDER BY -id, seq'
 _UNIQUE_INDEXES = 'SELECT name, origin FROM pragma_index_list(?) WHERE "unique" ORDER BY name'
 _COUNTED_ROWS = "SELECT max(CAST(stat AS INTEGER)) FROM sqlite_stat1 WHERE tbl = ? COLLATE NOCASE"
 _ACTING_CHILDREN = """
@@ -152,38 +154,14 @@ def values_clause(rows: int, width: int) -> str:
 
 def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None:
     """Read the keys of a table. Return None for a view, a virtual, shadow or internal table, and an unknown name."""
-
-    def query(sql: str, name: str = table) -> list[Any]:
-        return connection.execute(sql, (name,)).fetchall()
-
-    kinds = query("SELECT wr FROM pragma_table_list(?) WHERE schema = 'main' AND type = 'table'")
+    kinds = _query(connection, "SELECT wr FROM pragma_table_list(?) WHERE schema = 'main' AND type = 'table'", table)
     if not kinds or table.startswith(("sqlite_", "_raftsqlite_", *DERIVED)):
         return None
-    definitions = query("SELECT type, name, sql FROM sqlite_schema WHERE tbl_name = ? COLLATE NOCASE")
+    definitions = _query(connection, _DEFINITIONS, table)
     sql_of = {name if kind == "index" else kind.upper(): sql for kind, name, sql in definitions}
-    described = query("SELECT name, pk FROM pragma_table_info(?)")
-    columns = [quoted(name) for name, _ in described]
-    identity, uniques = None, []
-    for name, origin in query(_UNIQUE_INDEXES):
-        parts = query("SELECT name, coll FROM pragma_index_xinfo(?) WHERE key", name)
-        unique = _unique(name, [(column, _key_of(connection, each)) for column, each in parts], sql_of.get(name))
-        if origin == "pk" or table in NAMED_BY_UNIQUE_KEY:
-            identity = unique
-        else:
-            uniques.append(unique)
-    generated = {folded(name) for (name,) in query("SELECT name FROM pragma_table_xinfo(?) WHERE hidden")}
-    indexed = _inputs([each for unique in uniques for each in unique.expressions], generated, sql_of["TABLE"])
-    has_statistics = connection.table_exists("main", "sqlite_stat1")
-    counted = query(_COUNTED_ROWS)[0][0] if has_statistics else None
-    automatic = None if identity else next((name for name, primary in described if primary), None)
-    if identity is None:
-        identity = Unique("", ["_rowid_" if automatic is None else quoted(automatic)], [str])
-        columns = columns if automatic else ["_rowid_", *columns]
-    references = query('SELECT id, "table", "from", "to" FROM pragma_foreign_key_list(?) ORDER BY -id, seq')
-    parents = [
-        (folded(rows[0][1]), [quoted(row[2]) for row in rows], [quoted(row[3]) for row in rows if row[3]])
-        for rows in (list(group) for _, group in groupby(references, lambda row: row[0]))
-    ]
+    described = _query(connection, "SELECT name, pk FROM pragma_table_info(?)", table)
+    naming_index, uniques = _unique_indexes(connection, table, sql_of)
+    identity, automatic, columns = _naming(described, naming_index)
     words = [token.text.upper() for token in tokens(sql_of["TABLE"]) if token.kind == "word"]
     has_triggers = any(kind == "trigger" and not name.startswith(DERIVED) for kind, name, _ in definitions)
     resolves_conflicts = ("ON", "CONFLICT") in pairwise(words)
@@ -194,19 +172,76 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
         slice(table in NAMED_BY_UNIQUE_KEY, len(columns)),
         identity,
         uniques,
-        [parent for parent in parents if set(parent[1]) <= set(columns)],
+        _parents(connection, table, columns),
         automatic,
         reservable="AUTOINCREMENT" in words and not resolves_conflicts,
         has_rowid=not kinds[0][0],
         has_triggers=has_triggers,
         ignores_collisions=("CONFLICT", "IGNORE") in pairwise(words),
         replaces_rows=("CONFLICT", "REPLACE") in pairwise(words),
-        unique_columns=frozenset(quoted(name) for name, _ in described if folded(name) in indexed),
+        unique_columns=_unique_columns(connection, table, described, uniques, sql_of["TABLE"]),
         has_immediate_parents=has_immediate_parents,
         is_plain=not (has_triggers or resolves_conflicts or has_immediate_parents),
-        cascades=bool(query(_ACTING_CHILDREN)),
-        may_scan=len(identity.expressions) > 1 or (counted is not None and counted < _FEW_ROWS),
+        cascades=bool(_query(connection, _ACTING_CHILDREN, table)),
+        may_scan=len(identity.expressions) > 1 or _is_counted_as_tiny(connection, table),
     )
+
+
+def _query(connection: apsw.Connection, sql: str, name: str) -> list[Any]:
+    return connection.execute(sql, (name,)).fetchall()
+
+
+def _unique_indexes(
+    connection: apsw.Connection, table: str, sql_of: Mapping[str, str]
+) -> tuple[Unique | None, list[Unique]]:
+    """Return the unique index that names a table's rows, if there is one, and its other unique indexes."""
+    identity = None
+    uniques = []
+    for name, origin in _query(connection, _UNIQUE_INDEXES, table):
+        parts = _query(connection, "SELECT name, coll FROM pragma_index_xinfo(?) WHERE key", name)
+        unique = _unique(name, [(column, _key_of(connection, each)) for column, each in parts], sql_of.get(name))
+        if origin == "pk" or table in NAMED_BY_UNIQUE_KEY:
+            identity = unique
+        else:
+            uniques.append(unique)
+    return identity, uniques
+
+
+def _naming(described: list[Any], naming_index: Unique | None) -> tuple[Unique, str | None, list[str]]:
+    """Decide how rows are named. Return the ``identity``, ``automatic`` and ``columns`` of :class:`TableKeys`."""
+    columns = [quoted(name) for name, _ in described]
+    if naming_index is not None:
+        return naming_index, None, columns
+    automatic = next((name for name, primary in described if primary), None)
+    identity = Unique("", ["_rowid_" if automatic is None else quoted(automatic)], [str])
+    return identity, automatic, columns if automatic else ["_rowid_", *columns]
+
+
+def _parents(connection: apsw.Connection, table: str, columns: list[str]) -> list[tuple[str, list[str], list[str]]]:
+    """Return the foreign keys of a table whose referring columns are all among ``columns``."""
+    references = _query(connection, _FOREIGN_KEYS, table)
+    parents = [
+        (folded(rows[0][1]), [quoted(row[2]) for row in rows], [quoted(row[3]) for row in rows if row[3]])
+        for rows in (list(group) for _, group in groupby(references, lambda row: row[0]))
+    ]
+    return [parent for parent in parents if set(parent[1]) <= set(columns)]
+
+
+def _unique_columns(
+    connection: apsw.Connection, table: str, described: list[Any], uniques: list[Unique], sql: str
+) -> frozenset[str]:
+    """Return the columns on which one of ``uniques`` depends. ``sql`` is the table's definition."""
+    hidden = _query(connection, "SELECT name FROM pragma_table_xinfo(?) WHERE hidden", table)
+    generated = {folded(name) for (name,) in hidden}
+    indexed = _inputs([each for unique in uniques for each in unique.expressions], generated, sql)
+    return frozenset(quoted(name) for name, _ in described if folded(name) in indexed)
+
+
+def _is_counted_as_tiny(connection: apsw.Connection, table: str) -> bool:
+    if not connection.table_exists("main", "sqlite_stat1"):
+        return False
+    counted = _query(connection, _COUNTED_ROWS, table)[0][0]
+    return counted is not None and counted < _FEW_ROWS
 
 
 def _inputs(expressions: list[str], generated: set[str], sql: str) -> set[str]:
