@@ -97,7 +97,7 @@ def use(requirement: str, folder: Path) -> None:
     run(str(programs / "django-admin"), "startproject", "site1")
     site = folder / "site1"
     settings = site / "site1" / "settings.py"
-    added, _ = re.findall(r"```python\n(DATABASES.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+    _, added = re.findall(r"```python\n(DATABASES.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
     settings.write_text(settings.read_text() + added)
 
     python = str(programs / "python")

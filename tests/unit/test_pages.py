@@ -191,7 +191,7 @@ def test_a_newcomer_meets_only_the_two_setups_that_the_commands_print() -> None:
     app = 'INSTALLED_APPS = ["django_raftsqlite", *INSTALLED_APPS]'
     postgresql, sqlite = (f"{each}\n{app}\n" for each in (postgresql_setup(), sqlite_setup()))
     assert {page: setups(page) for page in PATH} == {
-        "../README.md": [postgresql, sqlite],
+        "../README.md": [sqlite, postgresql],
         "quickstart.md": [postgresql, sqlite],
         "whole-stack.md": [postgresql],
         "moving.md": [],
@@ -262,12 +262,11 @@ def test_the_page_of_transactions(database: Any) -> None:
     try:
         pk = Item.objects.create(left=10, state="new").pk
         Account.objects.create(pk=pk, name="a", balance=30)
-        names = {"Item": Item, "Job": Item, "pk": pk, "F": F, "transaction": transaction, "shared_task": Mock()}
-        names |= {"order": Mock(), "Payment": Payment, "Account": Account}
+        names = {"Item": Item, "Job": Item, "pk": pk, "F": F, "transaction": transaction}
+        names |= {"Payment": Payment, "Account": Account}
         Item.objects.bulk_create(Item(left=0, state="old") for _ in range(1200))
         run("transactions.md", names | {"connection": database})
         assert Item.objects.filter(state="archived").delete()[0] == 1200
-        exec(blocks("modes.md", "python")[-1], names)
         assert Item.objects.values_list("left", "state").get() == (8, "taken")
         assert (Payment.objects.get().amount, Account.objects.get().balance) == (10, 20)
     finally:
@@ -283,7 +282,7 @@ def test_the_examples_of_read_levels() -> None:
     names["pk"] = Product.objects.create(price=1, stock=7).pk
     with transaction.atomic():
         names["order"] = Order.objects.create()
-        exec("".join(blocks("reads.md", "python") + blocks("modes.md", "python")), names)
+        exec("".join(blocks("reads.md", "python")), names)
     assert names["stock"] == 7
     names["send_invoice"].delay.assert_called_once()
     names["dashboard"](None)

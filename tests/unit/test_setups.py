@@ -17,7 +17,7 @@ from tests.support import pages, setups
 def recommended() -> dict[str, dict[str, Any]]:
     """Return what each of the README's blocks makes of empty settings."""
     found = {}
-    for name, block in zip(setups.RECOMMENDED, pages.setups("../README.md"), strict=True):
+    for name, block in zip(("sqlite", "postgresql"), pages.setups("../README.md"), strict=True):
         found[name] = {"BASE_DIR": "", "DATABASES": {"default": {"OPTIONS": {}}}, "INSTALLED_APPS": []}
         exec(block, found[name])
     return found
