@@ -246,11 +246,18 @@ def _check(model: SQLiteConnection, sql: str, hidden: Hidden, *, defines: bool) 
     finally:
         model.set_progress_handler(None)
     if rules.refusal is None and traits(sql).verb in {"ALTER", "CREATE"}:
-        # SQLite never authorizes a table's new name, and the names in a view or trigger only when it is used.
-        names = [token.name.lower() for token in tokens(sql)]
-        if names[1] in {"table", "index", "unique"}:  # these read no other table later on, so it is a column
-            names = [name for name in names if name not in _PHYSICAL]
-        rules.refusal = next(filter(None, map(_fault_of_table, names)), None)
-        if names[0] == "alter" or names[1] in {"trigger", "virtual"}:  # these could copy or rename a hidden column
-            rules.wanted = named_table(sql, hidden)
+        _check_names(sql, hidden, rules)
     return Checked(None if rules.refusal is None else Refused(rules.refusal), wanted=rules.wanted)
+
+
+def _check_names(sql: str, hidden: Hidden, rules: Rules) -> None:
+    """Note in ``rules`` what the names in a schema change need.
+
+    SQLite never authorizes a table's new name, and the names in a view or trigger only when it is used.
+    """
+    names = [token.name.lower() for token in tokens(sql)]
+    if names[1] in {"table", "index", "unique"}:  # these read no other table later on, so it is a column
+        names = [name for name in names if name not in _PHYSICAL]
+    rules.refusal = next(filter(None, map(_fault_of_table, names)), None)
+    if names[0] == "alter" or names[1] in {"trigger", "virtual"}:  # these could copy or rename a hidden column
+        rules.wanted = named_table(sql, hidden)

@@ -77,6 +77,18 @@ def render_overview(clusters: Mapping[str, NodeStatus], now: float) -> str:
 
 def render(alias: str, status: NodeStatus) -> str:
     """Return the status as an aligned table, the members below it."""
+    pairs = [*_basics(alias, status), *_certificate(status), *_stored(status), *_troubles(status)]
+    pairs += _placement(status) if _is_ranked(status) else ()
+    pairs += _promotions(status)
+    if applying := status.get("applying"):
+        pairs.append(("applying", f"{applying['statement'] or 'a transaction'} (for {applying['seconds']:.0f} s)"))
+    width = max(len(label) for label, _ in pairs)
+    lines = [f"{label:<{width}}  {value}" for label, value in pairs]
+    return "\n".join([*lines, "", *_members(status)])
+
+
+def _basics(alias: str, status: NodeStatus) -> list[tuple[str, object]]:
+    """Return the lines that tell who the node is, and how far it has got."""
     host = status["host"]
     attached = host.get("attached") or []
     role = str(status["role"])
@@ -84,7 +96,7 @@ def render(alias: str, status: NodeStatus) -> str:
         role += f" ({status['reason']})"
     if role == "joining":
         role += f": {status.get('problem') or 'asking the cluster to admit this node'}"
-    pairs = [
+    return [
         ("database", f"{alias}  {status['name']}"),
         ("node", status["node"]),
         ("role", role),
@@ -101,44 +113,46 @@ def render(alias: str, status: NodeStatus) -> str:
         ("write lease", status.get("lease") or "free"),
         *_write_lock(status),
     ]
+
+
+def _certificate(status: NodeStatus) -> Iterable[tuple[str, str]]:
     if (certificate := status.get("certificate")) and certificate["expires"] is not None:
-        pairs.append(
-            ("certificate", f"expires {datetime.fromtimestamp(certificate['expires'], UTC):%Y-%m-%d %H:%M} UTC")
-        )
+        yield "certificate", f"expires {datetime.fromtimestamp(certificate['expires'], UTC):%Y-%m-%d %H:%M} UTC"
+
+
+def _stored(status: NodeStatus) -> Iterable[tuple[str, str]]:
+    """Yield the lines about what the node keeps beside the database: outcomes, logs, the archive and snapshots."""
     if (origins := status.get("origins")) is not None:
         parts = f", parts of {status['parted']} transactions" if status.get("parted") else ""
-        pairs.append(("requests", f"{status.get('outcomes')} outcomes kept for {origins} processes{parts}"))
+        yield "requests", f"{status.get('outcomes')} outcomes kept for {origins} processes{parts}"
     if (wal := status.get("wal_bytes")) is not None:
         age = status.get("oldest_snapshot")
-        oldest = f", oldest reader of process {host.get('pid')} for {age:.0f} s" if age else ""
-        pairs.append(("WAL", f"{wal / 2**20:.1f} MiB{oldest}"))
+        oldest = f", oldest reader of process {status['host'].get('pid')} for {age:.0f} s" if age else ""
+        yield "WAL", f"{wal / 2**20:.1f} MiB{oldest}"
     if log := status.get("log"):
         held = f"{log['entries']} entries from {log['first_index']} on, {log['bytes'] / 2**20:.1f} MiB"
         if (ago := log.get("synced_ago")) is not None:
             held += f", truncated {seconds(ago)} ago"
-        pairs.append(("Raft log", held))
+        yield "Raft log", held
     if (archive := status.get("archive")) is not None:
-        pairs.append(("archive", _archive(archive, status.get("last_backup"))))
+        yield "archive", _archive(archive, status.get("last_backup"))
     if snapshots := status.get("snapshots"):
-        pairs += [("snapshot", line) for line in _snapshots(snapshots)]
-    pairs += [
-        ("catching up", f"{member['address']}: {catching_up(told)}")
-        for member in status["members"]
-        if (told := member.get("catching_up")) is not None
-    ]
+        yield from (("snapshot", line) for line in _snapshots(snapshots))
+
+
+def _troubles(status: NodeStatus) -> Iterable[tuple[str, str]]:
+    """Yield the lines about members that are behind, and about what keeps this node from serving."""
+    for member in status["members"]:
+        if (told := member.get("catching_up")) is not None:
+            yield "catching up", f"{member['address']}: {catching_up(told)}"
     if status.get("suspect"):
-        pairs.append(("SUSPECT", f"serves neither reads nor writes: {status['suspect']}"))
+        yield "SUSPECT", f"serves neither reads nor writes: {status['suspect']}"
     if status.get("stuck"):
-        pairs.append(("STUCK", f"refuses writes, and keeps retrying: {status['stuck']}"))
-    pairs += [("UNDECIDED", undecided["text"])] if (undecided := status.get("undecided")) else []
-    pairs += [("DIFFERS", reason) for reason in (status.get("differs") or {}).values()]
-    pairs += _placement(status) if _is_ranked(status) else ()
-    pairs += _promotions(status)
-    if applying := status.get("applying"):
-        pairs.append(("applying", f"{applying['statement'] or 'a transaction'} (for {applying['seconds']:.0f} s)"))
-    width = max(len(label) for label, _ in pairs)
-    lines = [f"{label:<{width}}  {value}" for label, value in pairs]
-    return "\n".join([*lines, "", *_members(status)])
+        yield "STUCK", f"refuses writes, and keeps retrying: {status['stuck']}"
+    if undecided := status.get("undecided"):
+        yield "UNDECIDED", undecided["text"]
+    for reason in (status.get("differs") or {}).values():
+        yield "DIFFERS", reason
 
 
 def _write_lock(status: NodeStatus) -> Iterable[tuple[str, str]]:
@@ -333,34 +347,46 @@ def outcome_of(
         verified = member.get("verified")
         if verified is not None and verified["id"] == verification:
             seen[member["address"]] = verified
-        verified = seen.get(member["address"])
-        found.append(
-            {
-                "address": member["address"],
-                "answer": _answer(member, verified),
-                "index": verified.get("index") if verified else None,
-                "digest": verified.get("digest") if verified else None,
-                "seconds": verified.get("seconds") if verified else None,
-                "bytes": verified.get("bytes") if verified else None,
-                "problem": verified.get("problem") if verified else None,
-            }
-        )
-    first = min(filter(None, (each["index"] for each in found)), default=None)
-    for each in found:
-        if each["index"] not in (None, first):  # the log holds the request twice, and this member missed the first
-            each["answer"], each["digest"] = "missed it", None
+        found.append(_result(member, seen.get(member["address"])))
+    _mark_missed(found)
     digests = Counter(each["digest"] for each in found if each["digest"] is not None)
     if len(digests) > 1:
-        (most, count), *_ = digests.most_common(1)
-        for each in found:
-            if each["digest"] is not None and count <= len(found) // 2:
-                each["answer"] = "differs"  # and nobody can tell who is wrong
-            elif each["digest"] not in (None, most):
-                each["answer"] = "DIFFERENT"
+        _mark_different(found, digests)
     answered = sum(digests.values())
     waiting = any(each["answer"] == "at work" for each in found)
     status = 1 if len(digests) > 1 else 2 if answered < len(found) else 0
     return Found(found, not waiting, status)
+
+
+def _result(member: MemberStatus, verified: VerificationStatus | None) -> Answer:
+    return {
+        "address": member["address"],
+        "answer": _answer(member, verified),
+        "index": verified.get("index") if verified else None,
+        "digest": verified.get("digest") if verified else None,
+        "seconds": verified.get("seconds") if verified else None,
+        "bytes": verified.get("bytes") if verified else None,
+        "problem": verified.get("problem") if verified else None,
+    }
+
+
+def _mark_missed(found: list[Answer]) -> None:
+    """Discard the result of each member that missed the first of two requests in the log."""
+    first = min(filter(None, (each["index"] for each in found)), default=None)
+    for each in found:
+        if each["index"] not in (None, first):
+            each["answer"] = "missed it"
+            each["digest"] = None
+
+
+def _mark_different(found: list[Answer], digests: Counter[str]) -> None:
+    """Mark the members whose content differs from the majority's, or all if there is no majority."""
+    (most, count), *_ = digests.most_common(1)
+    for each in found:
+        if each["digest"] is not None and count <= len(found) // 2:
+            each["answer"] = "differs"  # and nobody can tell who is wrong
+        elif each["digest"] not in (None, most):
+            each["answer"] = "DIFFERENT"
 
 
 def _answer(member: MemberStatus, verified: VerificationStatus | None) -> str:

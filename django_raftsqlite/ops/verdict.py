@@ -166,6 +166,13 @@ def findings_of(status: NodeStatus, now: float, *, needs_backup: bool = True) ->
         for address, files in (archive.get("unopened") or {}).items():
             yield Finding(f"{address} cannot open some kept files: {'; '.join(files)}. {FIND_KEY}")
         yield from _of_drills(archive.get("drills") or {}, now)
+    yield from _of_statements(status, now)
+    if needs_backup:
+        yield from _of_backup(status.get("last_backup"), now)
+
+
+def _of_statements(status: NodeStatus, now: float) -> Iterator[Finding]:
+    """Yield the findings about a long write, an old reader, and a write that was aborted."""
     if applying := status.get("applying"):
         what = applying["statement"] or "a transaction"
         yield Finding(
@@ -179,8 +186,6 @@ def findings_of(status: NodeStatus, now: float, *, needs_backup: bool = True) ->
         )
     if (aborted := status.get("aborted")) and now - aborted["time"] < ABORT_SHOWN:
         yield Finding(f"A write failed {seconds(now - aborted['time'])} ago: {aborted['text']}")
-    if needs_backup:
-        yield from _of_backup(status.get("last_backup"), now)
 
 
 def _of_sqlite_move(move: SqliteMoveStatus) -> Iterator[Finding]:
@@ -275,8 +280,7 @@ def _of_drills(drills: Mapping[str, float], now: float) -> Iterator[Finding]:
         )
 
 
-def _of_members(status: NodeStatus) -> Iterator[Finding]:
-    members = status["members"]
+def _of_unreachable(members: list[MemberStatus]) -> Iterator[Finding]:
     voters = [member for member in members if votes(member)]
     away = [member["address"] for member in members if not member["reachable"]]
     if away:
@@ -288,17 +292,27 @@ def _of_members(status: NodeStatus) -> Iterator[Finding]:
         else:
             rest = " No majority is left: start the members that are down, or repair the network."
         yield Finding(f"Unreachable: {', '.join(away)}.{rest}", grave=left < 0)
-    if status.get("waiting_to_join"):
-        yield Finding("This node is waiting to be admitted to its cluster.")
-    if status.get("problem"):
-        yield Finding(str(status["problem"]))
+
+
+def _of_full_disks(members: list[MemberStatus]) -> Iterator[Finding]:
+    voters = [member for member in members if votes(member)]
     full = [each["address"] for each in voters if (each.get("space") or {}).get("room", FULL_BYTES) < FULL_BYTES]
-    if full and 2 * sum(each["address"] in {*full, *away} for each in voters) >= len(voters):
+    if full and 2 * sum(each["address"] in full or not each["reachable"] for each in voters) >= len(voters):
         yield Finding(
             f"Writes are refused, because these disks are full: {', '.join(full)}. Delete rows in small "
             "transactions, delete other files, or enlarge the disks.",
             grave=True,
         )
+
+
+def _of_members(status: NodeStatus) -> Iterator[Finding]:
+    members = status["members"]
+    yield from _of_unreachable(members)
+    if status.get("waiting_to_join"):
+        yield Finding("This node is waiting to be admitted to its cluster.")
+    if status.get("problem"):
+        yield Finding(str(status["problem"]))
+    yield from _of_full_disks(members)
     hashes = {(found["index"], found["digest"]) for m in members if (found := m.get("verified")) and found["digest"]}
     if len(hashes) > len(dict(hashes)):
         yield Finding("The last `raft verify` found members with different content. Run it again to see which.", True)
@@ -320,6 +334,14 @@ def _of_member(member: MemberStatus, *, own: bool) -> Iterator[Finding]:
     offset = member.get("clock_offset") or 0.0
     if abs(offset) > CLOCKS_APART_SECONDS:
         yield Finding(f"The clock of {address} is {seconds(abs(offset))} {'ahead' if offset > 0 else 'behind'}.")
+    yield from _of_disk(member)
+    verified = member.get("verified")
+    if verified and verified.get("problem"):
+        yield Finding(f"{address} could not verify its content: {verified['problem']}")
+
+
+def _of_disk(member: MemberStatus) -> Iterator[Finding]:
+    address = member["address"]
     space = member.get("space") or {}
     if "room" in space and space["room"] < min(space["size"] // 4, LOW_ROOM_BYTES):
         yield Finding(f"The disk of {address} is filling up: the database can grow by {size(space['room'])} more.")
@@ -328,6 +350,3 @@ def _of_member(member: MemberStatus, *, own: bool) -> Iterator[Finding]:
             f"The disk of {address} has {size(space['free'])} left; a copy of the database needs "
             f"{size(space['database'])}."
         )
-    verified = member.get("verified")
-    if verified and verified.get("problem"):
-        yield Finding(f"{address} could not verify its content: {verified['problem']}")

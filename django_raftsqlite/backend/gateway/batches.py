@@ -289,7 +289,8 @@ class Sender:
                     self._bytes -= batch.size
                     if batch.answers.set_running_or_notify_cancel():
                         taken.append(batch)
-            self._at_work, self._moved = taken, monotonic()
+            self._moved = monotonic()
+            self._at_work = taken
             self._changed.notify_all()
         return taken
 
@@ -352,7 +353,7 @@ class Sender:
             batch.answers.set_result([from_statement(a) if isinstance(a, StatementError) else a for a in answers])
         return True
 
-    def _submit(self, together: list[tuple[Batch, list[Statement]]], schema: Schema) -> Iterator[list[Answer]]:
+    def _submit(self, together: list[tuple[Batch, list[Statement]]], schema: Schema) -> Iterator[Sequence[Answer]]:
         """Send one request, and return the answers of each group of statements, in order."""
         batches = [batch for batch, _ in together]
         statements = [statement for _, of_batch in together for statement in of_batch]

@@ -94,10 +94,15 @@ def try_schema(schema: Sequence[tuple[str, str, str]]) -> Obstacles:
                 if error:
                     found.errors.setdefault(f"the {kind} {name}", error)
     if missing:
-        parts = (part for row in schema for part in _parts(*row))
-        needs = (Need(part, *used) for part, sql in parts for used in _names(sql) if used in missing)
-        found.needs = list(dict.fromkeys(needs))
+        found.needs = _needs(schema, missing)
     return found
+
+
+def _needs(schema: Sequence[tuple[str, str, str]], missing: set[tuple[str, str]]) -> list[Need]:
+    """Return which parts of a schema use which of the ``missing`` names."""
+    parts = (part for row in schema for part in _parts(*row))
+    needs = (Need(part, *used) for part, sql in parts for used in _names(sql) if used in missing)
+    return list(dict.fromkeys(needs))
 
 
 def reindex(path: Path, indexes: Sequence[str]) -> None:

@@ -43,15 +43,10 @@ def restore(context: Context, target: Target | None) -> None:
     """Restore the clusters that the arguments cover. None is changed before all states are fetched and checked."""
     clusters = covered(context)
     for cluster in clusters:
-        if key_for(cluster) and not cluster.config.backup_key and cluster.config.archive is not None:
-            require_plain(cluster.config.archive.open(), remembered=True)  # the archive gets all restored rows
-        cluster.inform(f"catching up with the leader of {cluster.alias}")
-        catch_up(cluster.config, context.options["timeout"])
+        _prepare(cluster, context.options["timeout"])
     found = [States.of(cluster) for cluster in clusters]
     check_origins(context, found)
-    of = found[0].newest().alias if found[0].name and context.options["database"] is None else context.alias
-    if of != context.alias and of in aliases():
-        raise CommandError(f"nothing was changed: that is a backup of {of}. To restore it, add --database {of}")
+    _check_alias_of_backup(context, found[0])
     steps = [Step(found[0], target)] if names_place(context) else _plan(context, found, target)
     with ExitStack() as stack:
         replacements, reached = [], {}
@@ -80,6 +75,21 @@ def restore(context: Context, target: Target | None) -> None:
     tell_left_out(context, "restore", done)
 
 
+def _prepare(cluster: Context, timeout: float) -> None:
+    """Check that a cluster's archive may get the restored rows, and catch up with its leader."""
+    if key_for(cluster) and not cluster.config.backup_key and cluster.config.archive is not None:
+        require_plain(cluster.config.archive.open(), remembered=True)  # the archive gets all restored rows
+    cluster.inform(f"catching up with the leader of {cluster.alias}")
+    catch_up(cluster.config, timeout)
+
+
+def _check_alias_of_backup(context: Context, states: States) -> None:
+    """Raise CommandError if a named backup is of another database of the project, and ``--database`` is missing."""
+    of = states.newest().alias if states.name and context.options["database"] is None else context.alias
+    if of != context.alias and of in aliases():
+        raise CommandError(f"nothing was changed: that is a backup of {of}. To restore it, add --database {of}")
+
+
 def check_origins(context: Context, found: Sequence[States]) -> None:
     """Raise CommandError if a value of ``--from`` names no database."""
     for origin in context.options.get("origins") or ():
@@ -94,29 +104,58 @@ def _plan(context: Context, found: Sequence[States], target: Target | None) -> l
     lost = [each for each in found if each.owner.empty and each.alike]
     if lost or target is None:
         _check_clear([each for each in found if each.alike])
-    rebuilds = bool(lost) or any(each.picked or _is_rebuilt(each) for each in found)
+    rebuilds = _is_rebuild(found, lost)
     steps = []
     for states in found:
-        alias = states.cluster.alias
-        wanted = states in lost or (bool(states.picked) and not (lost and _is_rebuilt(states)))
-        applies = target is not None and alias not in files and (target.index is None or alias == context.alias)
-        if states.owner.empty and not states.alike and alias != context.alias:
-            context.inform(f"{alias} is empty, and has no backup in {states.place}.")
-        elif applies:
-            steps.append(Step(states, target))
-        elif wanted or (states.owner.empty and alias not in files):
-            steps.append(Step(states, NEWEST))
-        elif target is None and rebuilds:
-            again = f" To replace it: --from {states.newest().origin[:ID_LENGTH]}" if states.backups else ""
-            context.inform(f"{alias} is not empty, and was left as it is.{again}")
-        elif alias not in files:
-            if target is None:
-                steps.append(Step(states, None))
-            else:
-                context.inform(f"{alias} was left as it is, since --to-index counts the entries of {context.alias}.")
+        has_files = states.cluster.alias in files
+        is_wanted = _needs_newest(states, lost, has_files=has_files)
+        if step := _step(context, states, target, has_files=has_files, needs_newest=is_wanted, rebuilds=rebuilds):
+            steps.append(step)
     if not steps and not rebuilds:
         raise CommandError(f'nothing was changed: OPTIONS["archive"] is not set for {context.alias}')
     return steps
+
+
+def _is_rebuild(found: Sequence[States], lost: Sequence[States]) -> bool:
+    """Return whether the site is being rebuilt from the backups of another, perhaps since an earlier run."""
+    return bool(lost) or any(each.picked or _is_rebuilt(each) for each in found)
+
+
+def _needs_newest(states: States, lost: Sequence[States], *, has_files: bool) -> bool:
+    """Return whether a cluster gets its newest state even without a target: it is empty, or ``--from`` picks it."""
+    is_picked = bool(states.picked) and not (lost and _is_rebuilt(states))
+    return states in lost or is_picked or (states.owner.empty and not has_files)
+
+
+def _applies(target: Target, context: Context, alias: str) -> bool:
+    """Return whether a target has a meaning for a cluster. An index counts the entries of only one."""
+    return target.index is None or alias == context.alias
+
+
+def _step(
+    context: Context, states: States, target: Target | None, *, has_files: bool, needs_newest: bool, rebuilds: bool
+) -> Step | None:
+    """Return a cluster's step. If it has none, say why it stays as it is.
+
+    - ``has_files``: it holds uploads, which are restored after the site's own database.
+    - ``needs_newest``: it gets its newest state, unless the ``target`` applies to it.
+    - ``rebuilds``: the site is being rebuilt, so a cluster that is in use keeps its content.
+    """
+    alias = states.cluster.alias
+    if states.owner.empty and not states.alike and alias != context.alias:
+        context.inform(f"{alias} is empty, and has no backup in {states.place}.")
+    elif target is not None and not has_files and _applies(target, context, alias):
+        return Step(states, target)
+    elif needs_newest:
+        return Step(states, NEWEST)
+    elif target is None and rebuilds:
+        again = f" To replace it: --from {states.newest().origin[:ID_LENGTH]}" if states.backups else ""
+        context.inform(f"{alias} is not empty, and was left as it is.{again}")
+    elif not has_files:
+        if target is None:
+            return Step(states, None)
+        context.inform(f"{alias} was left as it is, since --to-index counts the entries of {context.alias}.")
+    return None
 
 
 def _is_rebuilt(states: States) -> bool:

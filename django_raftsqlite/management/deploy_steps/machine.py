@@ -89,29 +89,15 @@ class Machine:
         if not (self._state["undo"] and self._state["upgrade"]):  # a rollback would go back before that upgrade
             self._state |= {"upgrade": old["package"] != new["package"], "old_protocol": old["protocol"]}
         self._create_user()
-        if "settings" not in self._state:
-            self._state["settings"] = self._accidents.installed_settings()
-        if settings := self._accidents.staged_settings():
-            self._accidents.check_settings(settings, self._state["settings"])
-        keep = self._release.previous_static_files(self._state["settings"].get("static"))
-        self._files.save(new_settings=settings, keep=keep)
+        self._check_and_save_settings()
         self._refuse_edits(self._files.changes(self._release.wanted()))
         self._accidents.check_secrets()
         running = works and self._service.is_active() and wait(10, self._service.why_no_leader) is None
         # A web server is not ready during an election, nor for a moment after it.
         self._files.save(served=wait(READY_SECONDS if running else 0, self._service.why_no_answer) is None)
-        downgrade = running and new["protocol"] < old["protocol"]
-        if downgrade and (used := self._service.protocol_in_use()) > new["protocol"]:
-            raise Failure(f"the cluster uses protocol {used}, which the deployed django-raftsqlite lacks")
-        if running and old["protocol"] < OLDEST_MEMBER < new["protocol"]:
-            raise Failure(
-                "the running django-raftsqlite is older than 0.10.0, and the new one would refuse its members. "
-                "Deploy each release up to 0.10.0 first, or stop the service on all machines and deploy again"
-            )
-        # A founder whose first deploy is unfinished has a log, but perhaps no cluster yet.
-        has_data = Path("/var/lib", self._name, "db.sqlite3.raft/log.sqlite3").exists()
-        state = "running" if running else "stopped" if has_data and not self._state.get("founder") else "new"
-        state = "serving" if running and self._state["served"] else state
+        if running:
+            self._refuse_protocols(old, new)
+        state = self._reported_state(running=running)
         sys.stdout.write(f"\n{self._state['id']} {state}{' upgrade' * self._state['upgrade']}")
 
     def update(self, migrate: str) -> None:
@@ -238,6 +224,34 @@ class Machine:
             if len(known["members"]) == 1 and not known.get("several"):
                 return "this is the site's only machine so far: deploy to the new machines first, or to all at once"
         return None
+
+    def _check_and_save_settings(self) -> None:
+        """Compare the staged settings with the installed ones, and note them with the static files that stay."""
+        if "settings" not in self._state:
+            self._state["settings"] = self._accidents.installed_settings()
+        if settings := self._accidents.staged_settings():
+            self._accidents.check_settings(settings, self._state["settings"])
+        keep = self._release.previous_static_files(self._state["settings"].get("static"))
+        self._files.save(new_settings=settings, keep=keep)
+
+    def _refuse_protocols(self, old: dict[str, Any], new: dict[str, Any]) -> None:
+        """Raise Failure if a member with the ``new`` versions could not join those that run the ``old`` ones."""
+        downgrade = new["protocol"] < old["protocol"]
+        if downgrade and (used := self._service.protocol_in_use()) > new["protocol"]:
+            raise Failure(f"the cluster uses protocol {used}, which the deployed django-raftsqlite lacks")
+        if old["protocol"] < OLDEST_MEMBER < new["protocol"]:
+            raise Failure(
+                "the running django-raftsqlite is older than 0.10.0, and the new one would refuse its members. "
+                "Deploy each release up to 0.10.0 first, or stop the service on all machines and deploy again"
+            )
+
+    def _reported_state(self, *, running: bool) -> str:
+        """Return the word by which the deploy script chooses this machine's steps."""
+        if running:
+            return "serving" if self._state["served"] else "running"
+        # A founder whose first deploy is unfinished has a log, but perhaps no cluster yet.
+        has_data = Path("/var/lib", self._name, "db.sqlite3.raft/log.sqlite3").exists()
+        return "stopped" if has_data and not self._state.get("founder") else "new"
 
     def _refuse_edits(self, changes: dict[Path, File | None]) -> None:
         if edited := [str(path) for path, file in changes.items() if self._files.is_edited(path, file)]:

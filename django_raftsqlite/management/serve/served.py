@@ -197,20 +197,8 @@ class Services:
             timeout if self._reload is None and not self._deadlines else min(timeout, RELOAD_POLL_SECONDS)
         ):
             assert isinstance(child, ServiceChild)
-            self._deadlines.pop(child, None)
-            if child.program is self._check:
-                self._on_checked(child, status)
-            elif self._backup is not None and child.program is self._backup.program:
-                self._on_backup_ended(status)
-            elif not child.stopping:
-                self._on_death(child, status)
-            elif not self._why_stopped and child.program.name not in self._children.running:
-                self._children.start_afresh(child.program)
-        for child, deadline in list(self._deadlines.items()):
-            if monotonic() > deadline:
-                self._announce(f"{child.program.name} (pid {child.pid}) did not end in time, and is killed")
-                child.kill()
-                self._deadlines[child] = float("inf")
+            self._on_ended(child, status)
+        self._kill_overdue()
         self._deaths = {
             name: deaths for name, deaths in self._deaths.items() if self._uptime(name) < RECOVERED_SECONDS
         }
@@ -218,11 +206,7 @@ class Services:
             self._reopen_asked = False
             if isinstance(web := self._children.running.get(WEB), ServiceChild):
                 web.signal_gunicorn(signal.SIGUSR1)
-        if self._reload is not None and self._reload.stopped is not None:
-            self._hand_over_port(self._reload)
-            self._watch_new_children(self._reload)
-        if self._reload_asked and self._reload is None and self._why_stopped != STARTING:
-            self._begin_reload()
+        self._advance_reload()
         if self._backup is not None and not self._why_stopped and time.time() >= self._backup_due:
             self._begin_backup(self._backup)
 
@@ -234,6 +218,24 @@ class Services:
         child = self._children.running.get(name)
         return 0.0 if child is None else monotonic() - child.started
 
+    def _on_ended(self, child: ServiceChild, status: int) -> None:
+        self._deadlines.pop(child, None)
+        if child.program is self._check:
+            self._on_checked(child, status)
+        elif self._backup is not None and child.program is self._backup.program:
+            self._on_backup_ended(status)
+        elif not child.stopping:
+            self._on_death(child, status)
+        elif not self._why_stopped and child.program.name not in self._children.running:
+            self._children.start_afresh(child.program)
+
+    def _kill_overdue(self) -> None:
+        for child, deadline in list(self._deadlines.items()):
+            if monotonic() > deadline:
+                self._announce(f"{child.program.name} (pid {child.pid}) did not end in time, and is killed")
+                child.kill()
+                self._deadlines[child] = float("inf")
+
     def _on_death(self, child: ServiceChild, status: int) -> None:
         name, reload = child.program.name, self._reload
         self._children.restart_later(child, status)
@@ -244,8 +246,17 @@ class Services:
         how = ": ".join([describe_exit(status), *child.last_lines[-1:]])
         self._deaths[name] = self._deaths.get(name, (0, ""))[0] + 1, how
 
+    def _advance_reload(self) -> None:
+        """Continue the reload that is in progress, and begin the one that was asked for when it can."""
+        if self._reload is not None and self._reload.stopped is not None:
+            self._hand_over_port(self._reload)
+            self._watch_new_children(self._reload)
+        if self._reload_asked and self._reload is None and self._why_stopped != STARTING:
+            self._begin_reload()
+
     def _begin_reload(self) -> None:
-        self._reload_asked, self._reload = False, _Reload(time.time())
+        self._reload = _Reload(time.time())
+        self._reload_asked = False
         try:
             self._children.start(self._check)
         except OSError as error:

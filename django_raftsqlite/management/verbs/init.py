@@ -85,16 +85,43 @@ def run(context: Context) -> None:
 
 
 def _plan(context: Context, folder: SiteFolder) -> Plan:
+    hosts = _hosts(context)
+    name = _name(context, folder.plan)
+    archive = _archive(context, folder.plan)
+    _check_folder(context, folder, name, hosts)
+    beside = _beside(context, folder)
+    directory = folder.path.resolve().name
+    label = re.sub(r"[^A-Za-z0-9]", "_", name if directory in ("machines", name) else f"{name}_{directory}")
+    domains = tuple(host.lower() for host in settings.ALLOWED_HOSTS if re.fullmatch(r"[A-Za-z0-9.-]+", host))
+    static = re.fullmatch(r"(?!/media/$)(/[A-Za-z0-9_.~-]+)+/", urlsplit(settings.STATIC_URL or "").path)
+    plan = Plan(name, archive, hosts, label, domains, _body_limit(), beside, static[0] if static else STATIC_URL)
+    return replace(plan, encrypts=_encrypts(folder, plan, asked=context.options["encrypt"]))
+
+
+def _hosts(context: Context) -> tuple[str, ...]:
     hosts = tuple(map(checked_host, context.options["hosts"]))
     if (twice := next((host for host in hosts if hosts.count(host) > 1), None)) is not None:
         raise CommandError(f"{twice} is named twice: each machine needs an address of its own")
-    before = folder.plan
+    return hosts
+
+
+def _name(context: Context, before: Plan | None) -> str:
     name = context.options["name"] or (before.name if before else _settings_module().partition(".")[0].lower())
     if not isinstance(name, str) or not NAME.fullmatch(name) or (name == "root" and not before):
         raise CommandError(f"{name!r} cannot be the name of a user and a service: write one such as --name shop")
-    archive = context.options["archive"] or (before.archive if before else None)
+    return name
+
+
+def _archive(context: Context, before: Plan | None) -> str | None:
+    archive: str | None = context.options["archive"] or (before.archive if before else None)
     if archive is not None and archive not in settings.STORAGES:
         raise CommandError(f"--archive {archive} is not a key of STORAGES, which has {listed(settings.STORAGES)}")
+    return archive
+
+
+def _check_folder(context: Context, folder: SiteFolder, name: str, hosts: tuple[str, ...]) -> None:
+    """Raise CommandError if the folder is that of another site, of other settings, or of the project itself."""
+    before = folder.plan
     if before and (name != before.name or (set(hosts).isdisjoint(before.hosts) and not context.options["replace"])):
         raise CommandError(
             f"{folder.path} belongs to the site {before.name} on {' '.join(before.hosts)}. To add a machine, name it "
@@ -110,17 +137,13 @@ def _plan(context: Context, folder: SiteFolder) -> Plan:
             f"the machines use the settings {module}, but this command runs with {_settings_module()}. Add "
             f"--settings {module}, or --settings {_settings_module()} to switch the machines."
         )
-    beside = before.beside if before else ()
-    if context.options["beside"] is not None:
-        beside = tuple(
-            os.path.relpath(Path(each).resolve(), folder.path.resolve()) for each in context.options["beside"]
-        )
-    directory = folder.path.resolve().name
-    label = re.sub(r"[^A-Za-z0-9]", "_", name if directory in ("machines", name) else f"{name}_{directory}")
-    domains = tuple(host.lower() for host in settings.ALLOWED_HOSTS if re.fullmatch(r"[A-Za-z0-9.-]+", host))
-    static = re.fullmatch(r"(?!/media/$)(/[A-Za-z0-9_.~-]+)+/", urlsplit(settings.STATIC_URL or "").path)
-    plan = Plan(name, archive, hosts, label, domains, _body_limit(), beside, static[0] if static else STATIC_URL)
-    return replace(plan, encrypts=_encrypts(folder, plan, asked=context.options["encrypt"]))
+
+
+def _beside(context: Context, folder: SiteFolder) -> tuple[str, ...]:
+    """Return the folders of the other sites, relative to this one. Without ``--beside``, they stay the same."""
+    if context.options["beside"] is None:
+        return folder.plan.beside if folder.plan else ()
+    return tuple(os.path.relpath(Path(each).resolve(), folder.path.resolve()) for each in context.options["beside"])
 
 
 def _encrypts(folder: SiteFolder, plan: Plan, *, asked: bool | None) -> bool:
@@ -169,25 +192,13 @@ def _settings_module() -> str:
 
 
 def _project(plan: Plan) -> Project:
-    if DEFAULT_DB_ALIAS not in aliases():
-        raise CommandError(with_setups(f'DATABASES["{DEFAULT_DB_ALIAS}"]["ENGINE"] must be "django_raftsqlite"'))
-    group = with_followers(DEFAULT_DB_ALIAS)
-    if (other := next((alias for alias in aliases() if alias not in group), None)) is not None:
-        raise CommandError(
-            f'DATABASES["{other}"] would not be replicated: write "follows": "{DEFAULT_DB_ALIAS}" into its OPTIONS'
-        )
+    followers = _followers()
     module, _, attribute = (settings.WSGI_APPLICATION or "").rpartition(".")
     for setting, value in (("DJANGO_SETTINGS_MODULE", _settings_module()), ("WSGI_APPLICATION", module)):
         if not all(part.isidentifier() for part in value.split(".")):
             raise CommandError(f"{setting} must be a dotted path, as startproject writes it")
     folders = dict(_storage_folders())
     archive = plan.archive or _own_archive().get("storage")
-    uploads = [path for alias, path in folders.items() if alias != "staticfiles"]
-    names = [
-        settings.MEDIA_ROOT,
-        *(each.get("NAME") for each in settings.DATABASES.values() if "sqlite" in each["ENGINE"]),
-    ]
-    local = [_within_project(path) for path in (*uploads, *names) if path and str(path).isprintable()]
     on_machines = {
         alias: os.path.normpath(Path("/srv", plan.name, _within_project(path) or path))
         for alias, path in folders.items()
@@ -196,11 +207,34 @@ def _project(plan: Plan) -> Project:
         settings_module=_settings_module(),
         application=f"{module}:{attribute}",
         has_tasks=apps.is_installed("django_tasks_db"),
-        followers=tuple(group[1:]),
+        followers=followers,
         folders=tuple(dict.fromkeys(on_machines.values())),
         archive_folder=on_machines.get(archive or ""),
-        local=tuple(dict.fromkeys(str(path) for path in local if path is not None and path.parts)),
+        local=_local_data(folders),
     )
+
+
+def _followers() -> tuple[str, ...]:
+    """Return the aliases that follow the default one. Raises CommandError for one that would not be replicated."""
+    if DEFAULT_DB_ALIAS not in aliases():
+        raise CommandError(with_setups(f'DATABASES["{DEFAULT_DB_ALIAS}"]["ENGINE"] must be "django_raftsqlite"'))
+    group = with_followers(DEFAULT_DB_ALIAS)
+    if (other := next((alias for alias in aliases() if alias not in group), None)) is not None:
+        raise CommandError(
+            f'DATABASES["{other}"] would not be replicated: write "follows": "{DEFAULT_DB_ALIAS}" into its OPTIONS'
+        )
+    return tuple(group[1:])
+
+
+def _local_data(folders: dict[str, str]) -> tuple[str, ...]:
+    """Return the paths of uploads and databases that lie within the project, given the storages' ``folders``."""
+    uploads = [path for alias, path in folders.items() if alias != "staticfiles"]
+    names = [
+        settings.MEDIA_ROOT,
+        *(each.get("NAME") for each in settings.DATABASES.values() if "sqlite" in each["ENGINE"]),
+    ]
+    local = [_within_project(path) for path in (*uploads, *names) if path and str(path).isprintable()]
+    return tuple(dict.fromkeys(str(path) for path in local if path is not None and path.parts))
 
 
 def _storage_folders() -> Iterator[tuple[str, str]]:

@@ -164,12 +164,16 @@ class Guards:
                     changed = {each.node for each in changed_comparisons(source, postgresql=postgresql)}
                     self._changed |= {function.name} if changed.intersection(ast.walk(function)) else set()
         for function, source in functions:
-            wrapped = [use for each in function.args.args[:1] for use in source.uses[each.arg]]
-            calls = [use for use in wrapped if getattr(source.parents[use], "func", None) is use]
-            inside = [use for use in calls if any(parent is function for _, parent in source.outwards(use))]
             with suppress(RecursionError):
-                if inside and all(self.unused(use, source) for use in inside):
+                if self._switches_off(function, source):
                     self._decorators.add(function.name)
+
+    def _switches_off(self, function: ast.FunctionDef, source: Source) -> bool:
+        """Return whether a function is a decorator whose calls of the decorated function are all switched off."""
+        wrapped = [use for each in function.args.args[:1] for use in source.uses[each.arg]]
+        calls = [use for use in wrapped if getattr(source.parents[use], "func", None) is use]
+        inside = [use for use in calls if any(parent is function for _, parent in source.outwards(use))]
+        return bool(inside) and all(self.unused(use, source) for use in inside)
 
     def changed_calls(self, source: Source) -> Iterator[tuple[ast.Call, bool]]:
         """Yield the calls of the functions that return a changed comparison, each with its result here."""

@@ -215,32 +215,33 @@ class Dialect:
                 yield Verdict(statement, lines, *verdict)
 
     def _judge(self, sql: str, shape: Shape, *, is_old: bool) -> tuple[str, list[str], bool] | None:
-        outline = self._outline(sql)
+        found = self._matching_rules(sql, shape)
         if shape is Shape.TEMPLATE:
             shape = Shape.EXPRESSION
-            if [token.text.lower() for _, token in sql_text.outer_tokens(sql)] == ["date_trunc", "(", ")"]:
-                outline = outline[len("date_trunc") :]
-        outline = " " * (shape in {Shape.EXPRESSION, Shape.FRAGMENT}) + outline  # a part has no verb
-        found = {rule: match[0].lower() for pattern, rule in self._rules if (match := pattern.search(outline))}
-        if "sqlite_" in sql:  # it was written for SQLite
-            found = {}
         if shape is Shape.EXPRESSION and sql.lower() in {"now()", f"now({HOLE})"}:
             return None  # the compiler writes Now() for it
-        advice = [rule.advice for rule in found]
         unknown = {name: fault for name, count in _calls(sql) if (fault := self._fault_of_call(name, count))}
-        explained = " ".join(text for rule, text in found.items() if not rule.silent)
-        advice += [_instead_of(name) for name in unknown if name not in explained]
+        advice = _advice(found, unknown)
         error, is_certain = self._refusal(sql, shape, is_old=is_old)
-        shown = sql_text.shortened(sql).replace(HOLE, "...")
-        shown = shown if len(shown) < 80 else f"{shown[:75]} ..."
-        if is_certain or unknown or not all(rule.silent for rule in found):
-            if is_certain and not unknown and all(rule.silent for rule in found):
-                advice.insert(0, _REWRITE)
-            reason = error if is_certain else next(iter(unknown.values()), None)
-            return f"SQLite refuses `{shown}`" + (f": {reason}" if reason else ""), advice, True
+        is_explained = bool(unknown) or not all(rule.silent for rule in found)
+        if is_certain:
+            return _refused(sql, error), advice if is_explained else [_REWRITE, *advice], True
+        if is_explained:
+            return _refused(sql, next(iter(unknown.values()), None)), advice, True
         if found:
-            return f"SQLite may read `{shown}` differently", advice, False
+            return f"SQLite may read `{_shown(sql)}` differently", advice, False
         return ("", [], True) if sql == HOLE or _SYNTAX.search(error or "") else None
+
+    def _matching_rules(self, sql: str, shape: Shape) -> dict[Rule, str]:
+        """Return the rules that apply to a statement, each with the text that it matches."""
+        if "sqlite_" in sql:  # it was written for SQLite
+            return {}
+        outline = self._outline(sql)
+        if shape is Shape.TEMPLATE and _is_call_of_date_trunc(sql):
+            outline = outline[len("date_trunc") :]
+        if shape in {Shape.TEMPLATE, Shape.EXPRESSION, Shape.FRAGMENT}:
+            outline = f" {outline}"  # a part has no verb
+        return {rule: match[0].lower() for pattern, rule in self._rules if (match := pattern.search(outline))}
 
     def _refusal(self, sql: str, shape: Shape, *, is_old: bool) -> tuple[str | None, bool]:
         """Return SQLite's error, and whether it would occur whatever the unknown parts and the real tables are."""
@@ -345,6 +346,25 @@ def _calls(sql: str) -> Iterator[tuple[str, int | None]]:
             before, name = words[start - 2 : start]
             if _BEFORE_CALL.fullmatch(before) and name.isidentifier() and name not in others and HOLE not in name:
                 yield name, len(commas) + (position > start + 1) if HOLE not in sql else None
+
+
+def _is_call_of_date_trunc(sql: str) -> bool:
+    return [token.text.lower() for _, token in sql_text.outer_tokens(sql)] == ["date_trunc", "(", ")"]
+
+
+def _shown(sql: str) -> str:
+    shown = sql_text.shortened(sql).replace(HOLE, "...")
+    return shown if len(shown) < 80 else f"{shown[:75]} ..."
+
+
+def _refused(sql: str, reason: str | None) -> str:
+    return f"SQLite refuses `{_shown(sql)}`" + (f": {reason}" if reason else "")
+
+
+def _advice(found: dict[Rule, str], unknown: Iterable[str]) -> list[str]:
+    """Return the advice of the rules that were ``found``, and for each unknown function that none explains."""
+    explained = " ".join(text for rule, text in found.items() if not rule.silent)
+    return [*(rule.advice for rule in found), *(_instead_of(name) for name in unknown if name not in explained)]
 
 
 def _instead_of(function: str) -> str:

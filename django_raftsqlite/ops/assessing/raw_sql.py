@@ -91,16 +91,25 @@ def _is_only_text(parent: ast.AST) -> bool:
 def _arguments(source: Source) -> Iterator[tuple[ast.expr, Shape]]:
     """Yield the arguments that Django takes as SQL."""
     for call in (node for node in source.nodes if isinstance(node, ast.Call)):
-        name, owner = last_name(call), getattr(call.func, "value", None)
+        name = last_name(call)
+        owner = getattr(call.func, "value", None)
         first = [*call.args, *(each.value for each in call.keywords if each.arg in {"sql", "raw_query"})][:1]
-        is_executed = owner and name in {"execute", "executemany"} and _CURSOR.search(last_name(owner))
-        if is_executed or name == "RunSQL" or (owner and name == "raw" and "objects" in ast.unparse(owner)):
+        if _takes_statements(name, owner):
             yield from ((each, Shape.STATEMENTS) for each in first)
         elif name == "RawSQL":
             yield from ((each, Shape.EXPRESSION) for each in first)
         elif owner and name == "extra":
             named = [each.value for each in call.keywords if each.arg in {"select", "where"}]
             yield from ((each, Shape.EXPRESSION) for each in (*call.args[:2], *named))
+
+
+def _takes_statements(name: str, owner: ast.expr | None) -> bool:
+    """Return whether a function, or a method of ``owner``, takes whole statements as its first argument."""
+    if owner and name in {"execute", "executemany"}:
+        return bool(_CURSOR.search(last_name(owner)))
+    if owner and name == "raw":
+        return "objects" in ast.unparse(owner)
+    return name == "RunSQL"
 
 
 def _strings(node: ast.AST, shape: Shape, source: Source, seen: set[ast.AST]) -> Iterator[RawSql]:
@@ -124,15 +133,24 @@ def _strings(node: ast.AST, shape: Shape, source: Source, seen: set[ast.AST]) ->
         case ast.Call(args=[value]) if last_name(node) in {"dedent", "cleandoc", "SQL"}:
             inner = [value]
         case ast.Call(ast.Attribute(value, "strip" | "format" | "replace")) | ast.BinOp(value, ast.Mod()):
-            inner, shape = [value], Shape.BEGINNING if shape is Shape.STATEMENTS else shape
+            inner = [value]
+            shape = Shape.BEGINNING if shape is Shape.STATEMENTS else shape
         case _:
-            inner = source.values(node)
-            if shape is Shape.STATEMENTS and any(isinstance(source.parents[each], ast.AugAssign) for each in inner):
-                shape = Shape.BEGINNING
-            inner = [each for each in inner if isinstance(each, ast.expr)]
-            if not inner and isinstance(node, ast.expr):
-                yield RawSql(node, HOLE, shape)
+            yield from _strings_of_variable(node, shape, source, seen)
+            return
     for each in inner:
+        yield from _strings(each, shape, source, seen)
+
+
+def _strings_of_variable(node: ast.AST, shape: Shape, source: Source, seen: set[ast.AST]) -> Iterator[RawSql]:
+    """Yield the strings that are assigned to a variable, or a hole if none of its values can be read."""
+    assigned = source.values(node)
+    if shape is Shape.STATEMENTS and any(isinstance(source.parents[each], ast.AugAssign) for each in assigned):
+        shape = Shape.BEGINNING
+    values = [each for each in assigned if isinstance(each, ast.expr)]
+    if not values and isinstance(node, ast.expr):
+        yield RawSql(node, HOLE, shape)
+    for each in values:
         yield from _strings(each, shape, source, seen)
 
 
@@ -195,22 +213,26 @@ def _of_expressions(source: Source, seen: set[ast.AST]) -> Iterator[RawSql]:
     """Yield the functions and templates of expressions, and the strings in their methods that write SQL."""
     names, classes = _own_expressions(source)
     for node in classes:
-        methods = _methods(node)
-        if "as_sqlite" in methods:
-            continue  # it was written for SQLite
-        given = {last_name(each.targets[0]): each.value for each in node.body if isinstance(each, ast.Assign)}
-        count = getattr(given.get("arity"), "value", None)
-        yield from _template(given, count if isinstance(count, int) else None, source, seen)
-        for each in (part for name in _WRITES_SQL & methods.keys() for part in ast.walk(methods[name])):
-            is_code = not _is_only_text(parent := source.parents[each]) and not isinstance(parent, ast.keyword)
-            if is_code and isinstance(each, ast.expr) and each not in seen and (text := _text(each)) is not None:
-                seen.update(ast.walk(each))
-                yield RawSql(each, text, Shape.FRAGMENT)
+        if "as_sqlite" not in _methods(node):  # otherwise, it was written for SQLite
+            yield from _of_class(node, source, seen)
     for call in (node for node in source.nodes if isinstance(node, ast.Call)):
         if last_name(call) in names or last_name(call) == "as_sql":
             is_counted = last_name(call) == "Func" and not any(isinstance(each, ast.Starred) for each in call.args)
             given = {each.arg: each.value for each in call.keywords if each.arg}
             yield from _template(given, len(call.args) if is_counted else None, source, seen)
+
+
+def _of_class(node: ast.ClassDef, source: Source, seen: set[ast.AST]) -> Iterator[RawSql]:
+    """Yield the template of a class of expressions, and the strings in its methods that write SQL."""
+    methods = _methods(node)
+    given = {last_name(each.targets[0]): each.value for each in node.body if isinstance(each, ast.Assign)}
+    count = getattr(given.get("arity"), "value", None)
+    yield from _template(given, count if isinstance(count, int) else None, source, seen)
+    for each in (part for name in _WRITES_SQL & methods.keys() for part in ast.walk(methods[name])):
+        is_code = not _is_only_text(parent := source.parents[each]) and not isinstance(parent, ast.keyword)
+        if is_code and isinstance(each, ast.expr) and each not in seen and (text := _text(each)) is not None:
+            seen.update(ast.walk(each))
+            yield RawSql(each, text, Shape.FRAGMENT)
 
 
 def _template(given: dict[str, ast.expr], count: int | None, source: Source, seen: set[ast.AST]) -> Iterator[RawSql]:

@@ -52,10 +52,9 @@ class Drill:
     def run(self, max_age: timedelta) -> Passed:
         """Restore the newest state, and replay the archive between the two newest backups. Raises RestoreFailed."""
         with restore_errors(), self._scratch() as folder:
-            for place in {str(each): each for each in (self.place, self.archive) if each}.values():
-                if lost := unopened(place, self.key.loaded(), self.owner, samples=2**63).values():
-                    raise RestoreFailed(f"some files in {place} cannot be opened: {'; '.join(lost)}. {FIND_KEY}")
-            names, found = set(self.place.names()), find_backups(self.place)
+            self._check_key()
+            names = set(self.place.names())
+            found = find_backups(self.place)
             newest = choose(found, self.place, self.owner, None)
             self._check_age(newest, max_age)
             for each in found:
@@ -70,10 +69,9 @@ class Drill:
             wanted = max(newest.index, 0 if held is None else held.applied_index)
             log = Log(self.archive, name, key=self.key)
             end = log.wait(lambda end: end.last >= wanted, upload_seconds(self.config.archive)).last
-            own = self.owner.restorable(each.manifest for each in found if each.manifest is not None)
-            earlier = [each for each in own if each.archive == newest.archive and each.index < newest.index]
-            if earlier and end >= newest.index:
-                self._compare(earlier[-1], newest, folder)
+            previous = self._previous(newest, [each.manifest for each in found if each.manifest is not None])
+            if previous is not None and end >= newest.index:
+                self._compare(previous, newest, folder)
             began = monotonic()
             reached, state = self._restore(newest, max(end, newest.index), folder)
             # A node that stops writes a last entry, which changes no content and is archived after its next start.
@@ -92,6 +90,12 @@ class Drill:
         except FileNotFoundError:  # only the database's volume is writable
             parent = self.config.name.parent
         return locked_folder(parent, "raftsqlite-drill-")
+
+    def _check_key(self) -> None:
+        """Raise RestoreFailed unless the key opens all kept files."""
+        for place in {str(each): each for each in (self.place, self.archive) if each}.values():
+            if lost := unopened(place, self.key.loaded(), self.owner, samples=2**63).values():
+                raise RestoreFailed(f"some files in {place} cannot be opened: {'; '.join(lost)}. {FIND_KEY}")
 
     def _check_age(self, newest: Manifest, max_age: timedelta) -> None:
         age = datetime.now(UTC) - newest.moment
@@ -113,6 +117,12 @@ class Drill:
                 "point-in-time recovery is not possible. Take one: manage.py raft backup"
             )
         return name, _state_of(self.config.name) if here else None
+
+    def _previous(self, newest: Manifest, manifests: list[Manifest]) -> Manifest | None:
+        """Return the owner's last backup before the newest one, in the same archive."""
+        own = self.owner.restorable(manifests)
+        earlier = [each for each in own if each.archive == newest.archive and each.index < newest.index]
+        return earlier[-1] if earlier else None
 
     def _compare(self, earlier: Manifest, newest: Manifest, folder: Path) -> None:
         """Check that the archive leads from one backup to the next. Only few entries may follow the newest one."""

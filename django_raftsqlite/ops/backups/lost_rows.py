@@ -8,9 +8,12 @@ from typing import Any
 
 from .rows import Past, Row
 
+Rows = dict[Row, None]
+"""An ordered set of rows."""
 
-def _closure(rows: Iterable[Row], step: Callable[[Row], Iterable[Row]]) -> dict[Row, None]:
-    """Return the rows and all that repeated steps reach from them, as an ordered set."""
+
+def _closure(rows: Iterable[Row], step: Callable[[Row], Iterable[Row]]) -> Rows:
+    """Return the rows and all that repeated steps reach from them."""
     found = dict.fromkeys(rows)
     queue = list(found)
     for row in queue:
@@ -48,37 +51,64 @@ class LostRows:
         self._past = past
         asked = _closure(named, past.parts)
         self.changed = [row for row in asked if self._is_changed(row)]
-        # An intact row is named for what is missing below it, as when it came back only because others needed it.
-        intact = _closure([row for row in asked if row.live and row not in self.changed], self._below)
-        deleted = _closure([*asked, *(row for row in intact if row.live is None)], self._cascade)
-        required, known = _closure(asked, self._required), 0
-        while known < len(required):  # a protected row that comes back may be the parent that another row lacks
-            known, parents = len(required), deleted | required
-            orphans = [row for row in deleted if any(each not in parents for each in self._gone(row, "CASCADE"))]
-            dropped = _closure(orphans, lambda row: [each for each in self._cascade(row) if each not in required])  # noqa: B023
-            kept = [row for row in deleted if row not in dropped]
-            required = _closure(
-                [*asked, *(each for row in kept for each in self._gone(row, "PROTECT"))], self._required
-            )
+        deleted = self._deleted_with(asked)
+        required, dropped = self._required_and_dropped(asked, deleted)
         self.needed = [row for row in required if row not in deleted]
-        back = dict.fromkeys([*kept, *required])
-        links = [each for row in self.needed for each in self._cascade(row) if each.model._meta.auto_created]
-        back |= {link: None for link in links if all(end in back for end in self._gone(link, "CASCADE"))}
+        back = dict.fromkeys([*(row for row in deleted if row not in dropped), *required])
+        back |= self._links_of_needed(back)
         self.missing = [row for row in back if row.live is None]
         absent = dict.fromkeys(each for row in dropped for each in self._gone(row, "CASCADE"))
         self.left_out = [row for row in absent | dropped if row not in back]
-        self.cleared = [
+        self.cleared = self._cleared([*asked, *self.missing], back)
+        self.relinked, self.replaced = self._references_of_live_rows()
+
+    def _deleted_with(self, asked: Rows) -> Rows:
+        """Return the rows that were asked for, and the missing rows that their deletion took along."""
+        # An intact row is named for what is missing below it, as when it came back only because others needed it.
+        intact = _closure([row for row in asked if row.live and row not in self.changed], self._below)
+        return _closure([*asked, *(row for row in intact if row.live is None)], self._cascade)
+
+    def _required_and_dropped(self, asked: Rows, deleted: Rows) -> tuple[Rows, Rows]:
+        """Return the rows that must come back, and those of the ``deleted`` that cannot, for lack of a parent."""
+        required = _closure(asked, self._required)
+        dropped: Rows = {}
+        known = 0
+        while known < len(required):  # a protected row that comes back may be the parent that another row lacks
+            known = len(required)
+            dropped = self._orphans(deleted, required)
+            protected = [each for row in deleted if row not in dropped for each in self._gone(row, "PROTECT")]
+            required = _closure([*asked, *protected], self._required)
+        return required, dropped
+
+    def _orphans(self, deleted: Rows, required: Rows) -> Rows:
+        """Return the ``deleted`` rows with a parent that does not come back, and the rows that go with them."""
+        parents = deleted | required
+        orphans = [row for row in deleted if any(each not in parents for each in self._gone(row, "CASCADE"))]
+        return _closure(orphans, lambda row: [each for each in self._cascade(row) if each not in required])
+
+    def _links_of_needed(self, back: Rows) -> Rows:
+        """Return the many-to-many links of the needed rows, if no end of the link stays deleted."""
+        links = [each for row in self.needed for each in self._cascade(row) if each.model._meta.auto_created]
+        return {link: None for link in links if all(end in back for end in self._gone(link, "CASCADE"))}
+
+    def _cleared(self, rows: list[Row], back: Rows) -> list[tuple[Row, Any]]:
+        """Return the references of these rows that ``on_delete`` sets, because their target does not come back."""
+        return [
             (row, key)
-            for row in dict.fromkeys([*asked, *self.missing])
-            for key, other in past.referred(row)
+            for row in dict.fromkeys(rows)
+            for key, other in self._past.referred(row)
             if _rule(key) == "SET" and other.live is None and other not in back
         ]
-        self.relinked: list[tuple[Row, Any]] = []
-        self.replaced: list[tuple[Row, Any]] = []
+
+    def _references_of_live_rows(self) -> tuple[list[tuple[Row, Any]], list[tuple[Row, Any]]]:
+        """Return the former references to missing rows: those that are NULL now, and those with another target."""
+        relinked: list[tuple[Row, Any]] = []
+        replaced: list[tuple[Row, Any]] = []
         for row in self.missing:
-            for key, other in past.dependent(row, lambda key: _rule(key) == "SET"):
+            for key, other in self._past.dependent(row, lambda key: _rule(key) == "SET"):
                 if other.live is not None and other not in self.changed:
-                    (self.relinked if other.live[key.column] is None else self.replaced).append((other, key))
+                    (relinked if other.live[key.column] is None else replaced).append((other, key))
+        return relinked, replaced
 
     def _gone(self, row: Row, *rules: str) -> Iterator[Row]:
         return (other for key, other in self._past.referred(row) if _rule(key) in rules and other.live is None)

@@ -102,6 +102,12 @@ def decode_manifest(data: bytes) -> Manifest:
         if name not in value or not isinstance(value[name], types) or isinstance(value[name], bool):
             raise ManifestError(f"{name} is missing, or has the wrong type")
     manifest = Manifest(**{name: value[name] for name in _TYPES})
+    _check_values(manifest)
+    return manifest
+
+
+def _check_values(manifest: Manifest) -> None:
+    """Raise ManifestError for a value that has the right type, but that no backup can have."""
     if not manifest.file.strip(".") or not manifest.file.isprintable() or "/" in manifest.file:
         raise ManifestError(f"its file name {manifest.file!r:.80} is invalid")
     if any(each is not None and not _ID.fullmatch(each) for each in (manifest.id, manifest.database)):
@@ -114,4 +120,3 @@ def decode_manifest(data: bytes) -> Manifest:
         raise ManifestError(f"its time {manifest.time!r:.40} is invalid") from error
     if not aware or min(manifest.index, manifest.size, manifest.database_size) < 0:
         raise ManifestError("a number or the time is out of range")
-    return manifest

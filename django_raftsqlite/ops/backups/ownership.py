@@ -111,21 +111,29 @@ class Owner:
         origin count if they can be this database's.
         """
         manifests = list(manifests)
-        found = {each for each in manifests if self.whose(each) is OwnerDescription.OWN}
+        found = self._own_and_inherited(manifests)
         same = [each for each in manifests if each.alias == self.alias]
-        first = min((each.moment for each in found), default=None)
-        found |= {each for each in manifests if self.is_source(each) and (first is None or each.moment < first)}
         if not found and self.empty:
             others = {each for each in same if each.database is not None}
             if len({each.database for each in others}) > 1:
                 return []
             found = others
         old = [each for each in same if self.whose(each) is OwnerDescription.UNKNOWN]
-        archives = {self.archive, *self.left, *(each.archive for each in found)} - {None}
-        found |= {each for each in old if each.archive in archives}
+        found |= self._in_same_archives(old, found)
         if found:
             return [each for each in manifests if each in found]
         return old if _may_share_database(old) else []
+
+    def _own_and_inherited(self, manifests: list[Manifest]) -> set[Manifest]:
+        """Return this database's backups, and those that its source took before the first of them."""
+        own = {each for each in manifests if self.whose(each) is OwnerDescription.OWN}
+        first = min((each.moment for each in own), default=None)
+        return own | {each for each in manifests if self.is_source(each) and (first is None or each.moment < first)}
+
+    def _in_same_archives(self, old: list[Manifest], found: set[Manifest]) -> set[Manifest]:
+        """Return those of the ``old`` backups that share an archive with this database, or with one of ``found``."""
+        archives = {self.archive, *self.left, *(each.archive for each in found)} - {None}
+        return {each for each in old if each.archive in archives}
 
 
 def _may_share_database(manifests: list[Manifest]) -> bool:

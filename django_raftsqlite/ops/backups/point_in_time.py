@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from math import inf
 from pathlib import Path
+from typing import NamedTuple
 
 import apsw
 
@@ -174,6 +175,36 @@ def replay(
     reported to ``on_damage``, or else as progress, and the replay starts from the backup before it. ``observe``
     may read each state on the way. Raises UnreachableTarget, NoBackup, NoSpace, UnusableKey, PlaceError, OSError.
     """
+    name, log, backups, newest, end = _find_start(kept, target, progress)
+    base = _fetch_base(kept, newest, path, progress, on_damage)
+    progress.say(f"applying the log entries from {base.index + 1} on")
+    following = min((each.index for each in backups if end is not None and each.index > end), default=inf)
+    without = kept.without_aborts if kept.last_of(name) == kept.current else range(0)
+    aborts = {} if end == base.index else log.aborts(base.index + 1, following, without)
+    reached = _apply(config, log, base, end, path, aborts=aborts, warn=warn, observe=observe)
+    if reached.index < newest.index:
+        raise UnreachableTarget(
+            f"the archive ends before the damaged {newest.file}. To accept the loss of the writes in "
+            f"between: --to-index {reached.index}"
+        )
+    return reached
+
+
+class _Start(NamedTuple):
+    """Where a replay begins: an ``archive`` with its ``log`` and ``backups``, and the newest of those that serves.
+
+    ``end`` is the last log index to apply, or None for the end of the archive.
+    """
+
+    archive: str
+    log: Log
+    backups: list[Manifest]
+    base: Manifest
+    end: int | None
+
+
+def _find_start(kept: Kept, target: Target, progress: Progress) -> _Start:
+    """Search the archives, from the newest on, for a backup that leads to the target. Raises UnreachableTarget."""
     usable = [each for each in kept.backups if each.archive is not None]
     if not usable:
         raise UnreachableTarget("no backup of this database has been taken since the archive was started: take one")
@@ -184,21 +215,9 @@ def replay(
         backups = sorted((each for each in usable if each.archive == name), key=lambda each: each.index)
         found = _base(backups, log, target, progress)
         if found is not None:
-            base, end = found
             if target.time is not None:
                 _check_later(kept, name, later, target.time)
-            newest, base = base, _fetch_base(kept, base, path, progress, on_damage)
-            progress.say(f"applying the log entries from {base.index + 1} on")
-            following = min((each.index for each in backups if end is not None and each.index > end), default=inf)
-            without = kept.without_aborts if kept.last_of(name) == kept.current else range(0)
-            aborts = {} if end == base.index else log.aborts(base.index + 1, following, without)
-            reached = _apply(config, log, base, end, path, aborts=aborts, warn=warn, observe=observe)
-            if reached.index < newest.index:
-                raise UnreachableTarget(
-                    f"the archive ends before the damaged {newest.file}. To accept the loss of the writes in "
-                    f"between: --to-index {reached.index}"
-                )
-            return reached
+            return _Start(name, log, backups, *found)
         if target.index is not None and name not in {left.next for left in kept.left.values()}:
             break  # a log that was restarted uses its indexes again: take the newest
         later.append(name)
@@ -309,7 +328,8 @@ class _DigestCheck:
         if state.digest.hex().startswith(recorded):
             self._last_equal, self._first_different = state.applied_index, None
         elif self._first_different is None:
-            self._first_different, self._advice = state.applied_index, _other_sqlite(self._base, state)
+            self._advice = _other_sqlite(self._base, state)
+            self._first_different = state.applied_index
 
     def conclude(self, warn: Callable[[str], object] | None) -> None:
         """Raise UnreachableTarget if the replay ends in another state than the cluster's, or only ``warn``."""

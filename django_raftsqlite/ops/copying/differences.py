@@ -159,7 +159,21 @@ def _refuse_fields(plan: Plan, *, compatible: bool) -> None:
 
 def _lost_rules(old: Table, new: Table) -> Iterator[tuple[str, str]]:
     """Yield the constraints, triggers, policies and collations that only the source has, each with a heading."""
-    label, target = old.model._meta.label, new.engine.alias
+    label = old.model._meta.label
+    target = new.engine.alias
+    for name in _lost_constraints(old, new):
+        yield f"{target} does not enforce these constraints", f"{name} of {label}"
+    kept = {name for (name,) in new.engine.run("SELECT name FROM sqlite_master WHERE type = 'trigger'")}
+    for kind, name in old.engine.run(_PARTS, old.name):
+        if name not in kept:
+            yield f"{target} lacks these {kind}", f"{name} of {label}"
+    for (column,) in old.engine.run(_COLLATED, old.name):
+        if column in old.columns and not _keeps_collation(old.fields[old.columns.index(column)], target):
+            yield "These fields lose PostgreSQL's way of comparing text", old.label(old.columns.index(column))
+
+
+def _lost_constraints(old: Table, new: Table) -> Iterator[str]:
+    """Yield the name of each constraint of the source that the target has neither by name nor by its columns."""
     schema = " ".join(sql for (sql,) in new.engine.run(_SCHEMA, new.name))
     unique: dict[str, set[str]] = {}
     for index, column in new.engine.run(_UNIQUE, new.name):
@@ -174,14 +188,7 @@ def _lost_rules(old: Table, new: Table) -> Iterator[tuple[str, str]]:
             alike = [{column} for column, action in keys if actions in ([], [action])]
         spelled = re.escape(name) + (r"\b" if len(name) < POSTGRESQL_NAME_LENGTH else "")
         if set(columns) not in alike and not re.search(rf'(?:CONSTRAINT|UNIQUE INDEX) "?{spelled}', schema):
-            yield f"{target} does not enforce these constraints", f"{name} of {label}"
-    kept = {name for (name,) in new.engine.run("SELECT name FROM sqlite_master WHERE type = 'trigger'")}
-    for kind, name in old.engine.run(_PARTS, old.name):
-        if name not in kept:
-            yield f"{target} lacks these {kind}", f"{name} of {label}"
-    for (column,) in old.engine.run(_COLLATED, old.name):
-        if column in old.columns and not _keeps_collation(old.fields[old.columns.index(column)], target):
-            yield "These fields lose PostgreSQL's way of comparing text", old.label(old.columns.index(column))
+            yield name
 
 
 def _keeps_collation(field: Any, alias: str) -> bool:

@@ -57,8 +57,29 @@ class Plan:
     def _pair_columns(self, old: Table, new: Table) -> None:
         """List the columns of the model's fields in both tables, and all other columns of the source."""
         label = old.model._meta.label
-        old_types, new_types = old.engine.tables[old.name], new.engine.tables[new.name]
+        old_types = old.engine.tables[old.name]
+        new_types = new.engine.tables[new.name]
         search = _search_columns(old_types, new_types)
+        columns = self._copied_columns(old, new, search)
+        if names := ", ".join(sorted(search)):
+            self.notes.append(f"Rebuild the search index in {label}. Columns not copied: {names}.")
+        # The key stands in for the source's value, which may be missing or NULL.
+        key = _name_among(old_types, old.model._meta.pk_fields[0].column)
+        computed = {column for table, column in new.engine.generated if table == new.name}
+        columns += [(key, each, None, [SEARCH_VECTOR] * 2) for each in sorted(search & new_types.keys() - computed)]
+        if names := ", ".join(sorted(new_types.keys() - computed - {each[1] for each in columns})):
+            self.notes.append(f"{old.engine.alias} has no values for these columns of {new.name}: {names}.")
+        for column, other, field, codecs in sorted(columns, key=lambda each: each[1] in computed):
+            for table, name, codec in zip((old, new), (column, other), codecs, strict=True):
+                table.columns.append(name)
+                table.codecs.append(codec)
+                table.fields.append(field)
+
+    def _copied_columns(self, old: Table, new: Table, search: set[str]) -> list[tuple[str, str, Any, list[Codec]]]:
+        """Return the two names, the field and the codecs of each column of the source, except those of ``search``."""
+        label = old.model._meta.label
+        old_types = old.engine.tables[old.name]
+        new_types = new.engine.tables[new.name]
         fields = {_name_among(old_types, each.column): each for each in old.model._meta.local_concrete_fields}
         by_short_name = {name[:POSTGRESQL_NAME_LENGTH]: name for name in new_types}
         columns: list[tuple[str, str, Any, list[Codec]]] = []
@@ -74,19 +95,7 @@ class Plan:
             elif field or not generated:
                 alias = (new if other is None else old).engine.alias
                 raise CopyFailed(f"{alias} lacks the column {old.name}.{column}: add it there, or drop it")
-        if names := ", ".join(sorted(search)):
-            self.notes.append(f"Rebuild the search index in {label}. Columns not copied: {names}.")
-        # The key stands in for the source's value, which may be missing or NULL.
-        key = _name_among(old_types, old.model._meta.pk_fields[0].column)
-        computed = {column for table, column in new.engine.generated if table == new.name}
-        columns += [(key, each, None, [SEARCH_VECTOR] * 2) for each in sorted(search & new_types.keys() - computed)]
-        if names := ", ".join(sorted(new_types.keys() - computed - {each[1] for each in columns})):
-            self.notes.append(f"{old.engine.alias} has no values for these columns of {new.name}: {names}.")
-        for column, other, field, codecs in sorted(columns, key=lambda each: each[1] in computed):
-            for table, name, codec in zip((old, new), (column, other), codecs, strict=True):
-                table.columns.append(name)
-                table.codecs.append(codec)
-                table.fields.append(field)
+        return columns
 
     def _codecs(self, field: Any, old_type: str, new_type: str) -> list[Codec]:
         """Return a column's codec for the source and for the target."""
