@@ -14,7 +14,6 @@ import apsw
 from ..common.clock import monotonic
 from ..common.interruptions import interruptible, is_waiting, on_interruption, raise_if_interruption
 from ..common.priority import ReadThrottle
-from ..common.protocols import COUNTS_SINCE, LOCK_MANAGER_SINCE, SET_CHANGES_SINCE
 from ..exceptions import (
     CommitOutcomeUnknown,
     Error,
@@ -33,7 +32,7 @@ from ..sqlite.errors import StatementError
 from ..sqlite.sql import pragmas
 from ..sqlite.sql.classify import Classified, Kind, classify, classify_read, may_count, private_names
 from ..sqlite.sql.direct_writes import Schema
-from ..sqlite.tables import read_base, read_protocol
+from ..sqlite.tables import read_base
 from ..sqlite.text import DEFINING, DML, has_keyword, masked, statements, traits
 from .capabilities import refuse_if_members_differ
 from .counting import Counting, Inserted
@@ -49,7 +48,7 @@ from .serializable import SerializableTransaction
 from .transaction import Transaction, read_from_file
 from .types import adapt_all
 from .waiting.deadline import Deadline, Limits, wait_for_write_lock
-from .waiting.modes import POLICIES, Mode, Policy, under_write_lock
+from .waiting.modes import POLICIES, UNDER_WRITE_LOCK, Mode, Policy
 from .waiting.warning import WARN_AFTER_SECONDS, caller, warn_if_others_waited
 
 _T = TypeVar("_T")
@@ -82,7 +81,6 @@ class Executor:
         self.read_committed = self.relaxes_immediate = self.is_like_psycopg = False
         self._patient = patient
         self._is_busy = False  # whether a statement is under way, and is not just reading this node's file
-        self._protocol = 0
         self._seen: Base | None = None  # what a transaction's session saw that this node's file may still lack
         self._awaited: Base | None = None
         self.timeout = timeout
@@ -259,12 +257,7 @@ class Executor:
                 and not classified.counting
                 and not c_functions_of_statement(sql, parameters)
             )
-            if (
-                eligible
-                and schema.definitions is not None
-                and not schema.c_functions_for(classified)
-                and schema.is_direct(sql, classified, parameters)
-            ):
+            if eligible and not schema.c_functions_for(classified) and schema.is_direct(sql, classified, parameters):
                 return Statement(sql, bind(reader, sql, parameters), *moment())
         except Exception as error:  # any other is raised when the caller runs the statement alone
             raise_if_interruption(error)
@@ -432,7 +425,7 @@ class Executor:
             try:
                 if near_locks:
                     timed = self._with_log_time(sql, classified, deadline)
-                    mode = Mode.READ_COMMITTED if locks_rows and self._has_lock_manager() else Mode.DEFERRED
+                    mode = Mode.READ_COMMITTED if locks_rows else Mode.DEFERRED
                     result = self._try(timed, parameters, classified, pragmas, deadline, mode=mode)
                 elif schema.is_direct(sql, classified, parameters):
                     result = self._send(sql, parameters, classified, pragmas, deadline, schema=schema)
@@ -558,15 +551,12 @@ class Executor:
     def _counts(self, sql: str, classified: Classified, *, writes: bool) -> Counts | None:
         """Return the counters behind ``last_insert_rowid()`` and ``changes()``, to be sent with a statement.
 
-        Return None if neither the statement nor the schema uses the counters. Also return None for a write if the
-        cluster's protocol version is too old to carry them.
+        Return None if neither the statement nor the schema uses the counters.
         """
         if not (classified.counting or (writes and (self._readers.schema().counting or self._hidden_counting(sql)))):
             return None
-        if writes and (protocol := read_protocol(self._readers.current().connection)) < COUNTS_SINCE:
-            return None
         counts = self.counting.counts(sql, hidden := self._hidden_counting(sql))
-        is_set = writes and classified.dml and protocol >= SET_CHANGES_SINCE and "changes" in hidden.lower()
+        is_set = writes and classified.dml and "changes" in hidden.lower()
         return counts._replace(changes=~counts.changes) if is_set else counts
 
     def _hidden_counting(self, sql: str) -> str:
@@ -663,7 +653,7 @@ class Executor:
     def _mode_for(self, word: str) -> Mode:
         """Return the mode of a transaction that begins with ``BEGIN word``."""
         immediate = word in {"IMMEDIATE", "EXCLUSIVE"}
-        if immediate and not (self.read_committed and self.relaxes_immediate and self._has_lock_manager()):
+        if immediate and not (self.read_committed and self.relaxes_immediate):
             return Mode.IMMEDIATE
         if not self.read_committed:
             return Mode.DEFERRED
@@ -682,12 +672,11 @@ class Executor:
         return transaction
 
     def _able_to_write(self, transaction: Transaction) -> Transaction:
-        """Return the transaction for a write or a lock. In a test case or an old protocol, it keeps the lease."""
+        """Return the transaction for a write or a lock. In a test case, it keeps the lease."""
         if transaction.policy.checks_reads or transaction.is_writing:
             return transaction
-        has_lock_manager = self._has_lock_manager()
-        if self.must_stay() or not has_lock_manager:
-            transaction = self._serialize(under_write_lock(locks_rows=has_lock_manager))
+        if self.must_stay():
+            transaction = self._serialize(UNDER_WRITE_LOCK)
             transaction.lock()
         return transaction
 
@@ -704,11 +693,6 @@ class Executor:
             if not (transaction.policy.checks_reads or transaction.is_writing or transaction.lost):
                 transaction = self._serialize(POLICIES[Mode.IMMEDIATE])
             transaction.keep_turn()
-
-    def _has_lock_manager(self) -> bool:
-        if self._protocol < LOCK_MANAGER_SINCE:
-            self._protocol = read_protocol(self._readers.current().connection)
-        return self._protocol >= LOCK_MANAGER_SINCE
 
     def _end_deferral(self) -> None:
         """Switch ``defer_foreign_keys`` off, as SQLite does after the next statement outside a transaction."""

@@ -59,9 +59,7 @@ POLICIES = {
 }
 # fmt: on
 
-
-def under_write_lock(*, locks_rows: bool) -> Policy:
-    """Return the policy of a read committed transaction that keeps the write lock from its first write on."""
-    return Policy(
-        reads_take_lock=False, yields=Yields.NEVER, locks_rows=locks_rows, checks_reads=True, exclusive=False
-    )
+UNDER_WRITE_LOCK = Policy(
+    reads_take_lock=False, yields=Yields.NEVER, locks_rows=True, checks_reads=True, exclusive=False
+)
+"""The policy of a read committed transaction that keeps the write lock from its first write on."""

@@ -327,15 +327,13 @@ def test_a_triggers_steps_count_at_read_committed(site) -> None:
     assert site.rows("SELECT item, n FROM tally ORDER BY item") == [("a", 2), ("b", 1), ("c", 1), ("z", 0)]
 
 
-@pytest.mark.parametrize(("protocol", "sent"), [(9, 2), (10, ~2)])
-def test_only_a_cluster_that_knows_how_is_asked_to_set_the_count(config, monkeypatch, protocol, sent) -> None:
-    monkeypatch.setattr("tests.support.direct_node.NEWEST", protocol)
+def test_a_write_whose_trigger_reads_the_count_asks_to_set_it(config) -> None:
     with closing(DirectNode(config)) as node, closing(dbapi.connect(config, node=node)) as connection:
         connection.execute("CREATE TABLE t(x)")
         connection.execute("CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT changes(); END")
         connection.execute("INSERT INTO t VALUES (1), (2)")
         connection.execute("INSERT INTO t VALUES (3)")
-        assert node.submitted[-1].statements[-1].counts.changes == sent
+        assert node.submitted[-1].statements[-1].counts.changes == ~2
 
 
 def test_a_view_does_not_show_the_counters_of_a_closed_connection(connect) -> None:
