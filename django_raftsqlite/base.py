@@ -183,7 +183,8 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
             committed=committed,
             slow_statement=configuration.slow_statement,
         )
-        connection.read_committed, connection.fences = configuration.read_committed, self._fences
+        connection.read_committed = configuration.read_committed
+        connection.fences = self._fences
         if self.compatibility == "postgresql":
             connection._imitate_psycopg()
         if configuration.transaction_mode not in {"IMMEDIATE", "EXCLUSIVE"}:

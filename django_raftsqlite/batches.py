@@ -186,7 +186,8 @@ class _Sent:
 
     def send(self, statements: Sequence[Statement]) -> None:
         connection = connections[self.using]
-        self.asked, self.fences = _asked(connection, statements), getattr(connection, "_fences", ())
+        self.asked = _asked(connection, statements)
+        self.fences = getattr(connection, "_fences", ())
         if in_own_transaction(connection):
             transaction.on_commit(self.deliver, using=self.using, robust=True)
         else:

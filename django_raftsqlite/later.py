@@ -43,7 +43,8 @@ def update(queryset: QuerySet[Any] | Manager[Any], **values: Any) -> None:
     query.add_update_values(values)
     if query.related_updates:
         raise TypeError("later.update() cannot write fields that are in a parent's table: update the parent's rows")
-    query.annotations, query.select_for_update = {}, False
+    query.annotations = {}
+    query.select_for_update = False
     query.clear_select_clause()
     query.clear_ordering(force=True)
     try:

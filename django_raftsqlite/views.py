@@ -38,7 +38,8 @@ def livez(_request: HttpRequest) -> HttpResponse:
 def readyz(request: HttpRequest) -> HttpResponse:
     """Answer 200 if the nodes meet the query's :class:`~.status.Demands`, otherwise 503 with the reason."""
     try:
-        demands, asked = _demands(request), _aliases(request)
+        demands = _demands(request)
+        asked = _aliases(request)
     except BadQuery as error:
         return HttpResponse(f"{error}\n", status=400, content_type=PLAIN)
     faults = [f"{alias}: {why}" for alias in asked if (why := why_not_ready(alias, demands)) is not None]
@@ -96,7 +97,8 @@ def _aliases(request: HttpRequest) -> list[str]:
 
 def _demands(request: HttpRequest) -> Demands:
     query = request.GET
-    max_lag, sync = query.get("max_lag"), query.get("sync")
+    max_lag = query.get("max_lag")
+    sync = query.get("sync")
     if max_lag is not None and not (max_lag.isascii() and max_lag.isdigit() and len(max_lag) < 19):
         raise BadQuery("max_lag: write a number of log entries, such as 100")
     timeout = None

@@ -111,9 +111,11 @@ class RaftAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         try:
             if missing is not None:
                 raise ActionFailed(missing)
-            told, level = action.run(alias, subject, request.user.get_username()), messages.SUCCESS
+            told = action.run(alias, subject, request.user.get_username())
+            level = messages.SUCCESS
         except (ActionFailed, Error) as error:
-            told, level = f"{action.label}: not done. {error}", messages.ERROR
+            told = f"{action.label}: not done. {error}"
+            level = messages.ERROR
         self.message_user(request, told, level, fail_silently=True)
         what = " ".join(filter(None, [action.label, subject]))
         try:

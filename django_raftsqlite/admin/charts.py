@@ -96,7 +96,8 @@ def path(times: Iterable[float], values: Values, top: float, span: float) -> str
         if value is None or ago > span:
             joined = False
             continue
-        x, y = 100.0 * (1.0 - ago / span), 100.0 * (1.0 - value / top)
+        x = 100.0 * (1.0 - ago / span)
+        y = 100.0 * (1.0 - value / top)
         # A point without neighbours is a short stroke, or it would be invisible.
         parts.append(f"L{x:.2f} {y:.2f}" if joined else f"M{x:.2f} {y:.2f}h0.3")
         joined = True

@@ -36,7 +36,8 @@ class WithinLimits(compiler.SQLCompiler):
 
     def compile(self, node: Any) -> Any:
         if type(node) is Col and not hasattr(node, "as_sqlite"):  # by far the most frequent node
-            table, column = node.alias, node.target.column
+            table = node.alias
+            column = node.target.column
             is_usual = table and table in self.query.table_map and '"' not in f"{table}{column}"
             if is_usual and Col.as_sql.__module__ == Col.__module__:  # unless a library has replaced the method
                 return f'"{table}"."{column}"', Parameters()

@@ -221,7 +221,9 @@ class AliasUsage:
 
     def freshness(self, *, by_name: bool = False) -> Freshness:
         """Return the freshness that a read requires in the current context. :meth:`level` explains ``by_name``."""
-        alias, session, setting = self._alias, _session.get(), self._setting(by_name)
+        alias = self._alias
+        session = _session.get()
+        setting = self._setting(by_name)
         if session is not None:
             session.used.setdefault(alias, self._node)
         used_databases[alias] = self._node

@@ -85,7 +85,8 @@ class DatabaseCreation(SQLiteDatabaseCreation):
                 os.environ[_VARIABLE] = name
 
     def _new_name(self) -> Path:
-        name, file = self._given_name(), f"{self.connection.alias}.sqlite3"
+        name = self._given_name()
+        file = f"{self.connection.alias}.sqlite3"
         if name and ":memory:" not in str(name) and "mode=memory" not in str(name):
             path = Path(name).absolute()
             if path.parent.is_dir():
@@ -183,7 +184,8 @@ class DatabaseCreation(SQLiteDatabaseCreation):
 
     def test_db_signature(self) -> tuple[Any, ...]:
         settings_dict = self.connection.settings_dict
-        name, test_name = settings_dict["NAME"], self._given_name()
+        name = settings_dict["NAME"]
+        test_name = self._given_name()
         return (name and str(name), str(test_name) if test_name else (None if name else self.connection.alias))
 
 

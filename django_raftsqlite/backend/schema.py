@@ -261,7 +261,8 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
         return self._rebuild.definition(sql) if self._rebuild else sql, params
 
     def _alter_many_to_many(self, model, old_field, new_field, strict):
-        through, new_name = old_field.remote_field.through, new_field.remote_field.through._meta.db_table
+        through = old_field.remote_field.through
+        new_name = new_field.remote_field.through._meta.db_table
         old_name = through._meta.db_table
         with self.one_transaction(), ExitStack() as stack:
             if old_name != new_name:

@@ -87,7 +87,8 @@ class Lock:
         token: str | bytes | None = None,
     ) -> bool:
         """See acquire(). A task that is cancelled meanwhile does not keep the lock."""
-        mine, cancelled = _number(token), Event()
+        mine = _number(token)
+        cancelled = Event()
         for pause in self._pauses(sleep, blocking, blocking_timeout):
             await asyncio.sleep(pause)
             try:
@@ -107,7 +108,8 @@ class Lock:
         deadline = inf if limit is None else uptime() + limit * 1000
         yield 0.0
         sleep = self.sleep if sleep is None else sleep
-        me, waiters = object(), _waiters.setdefault((self._cache._alias, self.name), set())
+        me = object()
+        waiters = _waiters.setdefault((self._cache._alias, self.name), set())
         try:
             waiters.add(me)
             while (self.blocking if blocking is None else blocking) and (left := deadline - uptime()) > 0:

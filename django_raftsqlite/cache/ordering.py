@@ -59,7 +59,8 @@ class Marks:
                 site = self._site(alias)
                 if site is None:
                     continue
-                position, mark = site.position(), self._mark(alias)
+                position = site.position()
+                mark = self._mark(alias)
                 if mark is not None and mark.lineage != position.lineage:
                     self._catch_up(alias)
                 if mark is None or not mark.includes(position):
@@ -77,7 +78,8 @@ class Marks:
     def before_read(self, alias: str, level: str) -> None:
         """Reach the mark of a database that is about to be read, or count the read as stale. Never raises."""
         may_lag = level not in NEWEST
-        seen, unconfirmed = self.seen, may_lag and self in _missed.get()
+        seen = self.seen
+        unconfirmed = may_lag and self in _missed.get()
         if (self._checked.get(alias) is seen and not unconfirmed) or self._site(alias) is None:
             return
         if unconfirmed:
@@ -95,7 +97,8 @@ class Marks:
 
     def _catch_up(self, alias: str) -> bool:
         """Return whether this machine's node of a database includes the mark."""
-        site, mark = self._site(alias), self._mark(alias)
+        site = self._site(alias)
+        mark = self._mark(alias)
         if site is not None and mark is not None and mark != self._reached.get(alias):
             try:
                 if site.position().includes(mark):

@@ -87,7 +87,8 @@ class ProcessCache:
     @contextmanager
     def computing(self, space: str, key: str) -> Iterator[None]:
         """Mark a key's value as being computed. If another thread is computing it, wait for that thread first."""
-        done, thread = Event(), threading.get_ident()
+        done = Event()
+        thread = threading.get_ident()
         other, whose = self._computing.setdefault((space, key), (done, thread))
         if other is done:
             try:

@@ -31,7 +31,8 @@ class SessionKeys(NamedTuple):
 @cache
 def prepare_engine(engine: str) -> SessionKeys:
     """Make a ``SESSION_ENGINE`` raise the errors of this cache, and return the prefixes of its keys."""
-    standard, store = import_module(f"{SESSIONS}backends.cache").SessionStore, import_module(engine).SessionStore
+    standard = import_module(f"{SESSIONS}backends.cache").SessionStore
+    store = import_module(engine).SessionStore
     _wrap(standard, "load", "aload")
     prefix = getattr(store, "cache_key_prefix", None)
     if not prefix:
@@ -55,7 +56,8 @@ class _Reported:
     __slots__ = ("_key", "_reported", "_session", "_token")
 
     def __init__(self, session: Any) -> None:
-        self._session, self._key = session, session._session_key
+        self._session = session
+        self._key = session._session_key
         self._reported: list[Exception] = []
 
     def __enter__(self) -> None:

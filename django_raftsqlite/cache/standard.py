@@ -199,7 +199,8 @@ class StandardCache(BaseCache):
         value = self.get(key, MISSING, version=version)
         if value is not MISSING:
             return value
-        local, name = process_cache(self._alias), self.make_key(key, version=version)
+        local = process_cache(self._alias)
+        name = self.make_key(key, version=version)
         with local.computing(self._space, name):
             with self._failures_of(key):
                 if (value := self._load(name, local.get(self._space, name))) is not MISSING:  # somebody was first
@@ -244,7 +245,8 @@ class StandardCache(BaseCache):
         for key, value in data.items():
             name = self.make_and_validate_key(key, version=version)
             kept[name] = self._keep(key, name, value, lasting=lasting)
-        size, milliseconds = sum(each.size for each in kept.values()), self._milliseconds(timeout)
+        size = sum(each.size for each in kept.values())
+        milliseconds = self._milliseconds(timeout)
         statements = process_cache(self._alias).maintenance.make_room(self._space, self._limits, len(kept), size)
         if sql != SET and not any(map(self._is_own_session, data)):
             statements += self._without_unreadable(*kept)
@@ -276,7 +278,8 @@ class StandardCache(BaseCache):
 
     def _increase(self, key: Any, delta: Any, version: int | None) -> Any:
         name = self.make_and_validate_key(key, version=version)
-        local, place = process_cache(self._alias), (self._space, name)
+        local = process_cache(self._alias)
+        place = (self._space, name)
         while True:
             if type(delta) is not int or not fits(delta):
                 local.store.await_current()
@@ -325,7 +328,8 @@ class StandardCache(BaseCache):
 
     def _delete(self, keys: Mapping[str, Any]) -> int:
         """Delete keys, which are given by their names, and return how many existed."""
-        transactions, counted = self._after_commit(), deletes(self._space, list(keys))
+        transactions = self._after_commit()
+        counted = deletes(self._space, list(keys))
         done = self._write([*self._without_unreadable(*keys), *counted], *keys.values())
         for work in transactions:
             work.repeat(self._delete_again, [name for name, key in keys.items() if not self._is_own_session(key)])

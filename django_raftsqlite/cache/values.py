@@ -49,7 +49,8 @@ class Values:
         if type(stored) is int:
             return stored
         try:
-            signature, pickled = stored[:_SIGNATURE], stored[_SIGNATURE:]  # type: ignore[index]  # or it is no value
+            signature = stored[:_SIGNATURE]  # type: ignore[index]  # or it is no value
+            pickled = stored[_SIGNATURE:]  # type: ignore[index]
             for key in self._keys:
                 if compare_digest(signature, self._sign(key, name, pickled)):
                     return pickle.loads(pickled)  # noqa: S301 - signed by this site

@@ -157,12 +157,14 @@ class Inbox:
         if self._lineage is None and not start:
             return
         with self._reading, self._node.reading() as reader:
-            lineage, exists = Gateway.lineage(reader), TABLE.exists(reader)
+            lineage = Gateway.lineage(reader)
+            exists = TABLE.exists(reader)
             newest = reader.execute(NEWEST).get if exists else 0
             # The ids go back with a restore, and with a dump that empties `sqlite_sequence`.
             if lineage != self._lineage or newest < self._position:
                 with self._mutex:
-                    self._lineage, self._position = lineage, newest
+                    self._lineage = lineage
+                    self._position = newest
                     self._due.update(self._named)
             elif exists:
                 log_time = None
@@ -239,7 +241,8 @@ class Inbox:
 
     @outlives_shortages
     def _follow(self) -> None:
-        index, swept = 0, monotonic()
+        index = 0
+        swept = monotonic()
         while not self._node.closed:
             try:
                 self.catch_up(start=True)

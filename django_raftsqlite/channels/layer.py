@@ -122,7 +122,8 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
     async def send(self, channel: str, message: Message) -> None:
         """Hand a message for a channel to the hosting process. Raises ChannelFull and MessageTooLarge."""
         self.require_valid_channel_name(channel)
-        body, process = _encode(message), self._process()
+        body = _encode(message)
+        process = self._process()
         row = _row(Kind.DIRECT, channel, process.outbox.new_id(), self.expiry, body)
         try:
             await self._write(process, table.INSERT, row, channel=channel)
@@ -132,7 +133,8 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
     async def receive(self, channel: str) -> Message:
         """Return the next message of a channel. A call that is cancelled loses no message."""
         self.require_valid_channel_name(channel)
-        process, named = self._process(), "!" not in channel
+        process = self._process()
+        named = "!" not in channel
         if not named and not process.inbox.owns(channel):  # channels_redis raises the same class
             raise AssertionError(f"only the process whose new_channel() returned {channel!r} can receive from it")
         # One task at a time waits for a channel, or all of them would try to take each message.
@@ -181,7 +183,8 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
     async def group_send(self, group: str, message: Message) -> None:
         """Hand one row for all members of a group to the hosting process. Raises MessageTooLarge."""
         self.require_valid_group_name(group)
-        body, process = _encode(message), self._process()
+        body = _encode(message)
+        process = self._process()
         row = _row(Kind.GROUP, group, process.outbox.new_id(), self.expiry, body)
         try:
             await self._write(process, table.INSERT, row)
@@ -226,7 +229,8 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
         self, process: _Process, sql: str, values: tuple[Any, ...], *, channel: str = "", wait: bool = False
     ) -> None:
         """Pass a write to the hosting process. ``channel`` must have room; ``wait`` also awaits the commit."""
-        outbox, called = process.outbox, monotonic()
+        outbox = process.outbox
+        called = monotonic()
 
         def write() -> Relayed:
             with outbox.failing_since(called):
@@ -249,7 +253,8 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
     def _is_full(self, process: _Process, channel: str) -> bool:
         if "!" in channel:
             return process.inbox.is_full(channel)
-        node, outbox = process.node, process.outbox
+        node = process.node
+        outbox = process.outbox
 
         def has_no_room() -> bool:
             in_progress = outbox.in_progress(Kind.DIRECT, channel)
@@ -264,7 +269,8 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
 
     def _take(self, process: _Process, channel: str) -> bool:
         """Try to move the next message of a named channel into this process. Return False if there is none."""
-        node, inbox = process.node, process.inbox
+        node = process.node
+        inbox = process.inbox
         inbox.catch_up(start=True)
         now = node.log_time()
         rows = node.rows(table.NEXT, (channel, now)) if node.rows(TABLE.lookup) else []

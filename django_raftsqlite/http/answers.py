@@ -200,7 +200,8 @@ def _in_batches(rows: Iterable[Row], room: Room | None) -> Iterator[list[Row]]:
         size += size_of(row) + len(row)
         if size >= _AT_ONCE:
             yield some
-            some, size = [], 0
+            some = []
+            size = 0
     if some:
         yield some
 

@@ -155,9 +155,11 @@ class Api:
         if asking.http.method == "GET":
             if not asking.query.get("q"):
                 raise BadRequest("query parameter not set")
-            body, kind = asking.query["q"].encode(errors="replace"), "text/plain"
+            body = asking.query["q"].encode(errors="replace")
+            kind = "text/plain"
         else:
-            body, kind = read_body(asking.http), asking.http.headers.get("Content-Type", "")
+            body = read_body(asking.http)
+            kind = asking.http.headers.get("Content-Type", "")
         runner = self._runner(asking, body)
         return _tell(asking, runner.read(runner.units(parse_statements(body, kind))))
 
@@ -249,13 +251,15 @@ class Api:
 
     def keys(self, asking: ApiRequest) -> HttpResponse:
         """Answer a request for keys, after checking the namespace's permissions."""
-        method, path = str(asking.http.method), asking.path.removeprefix(KEYS)
+        method = str(asking.http.method)
+        path = asking.path.removeprefix(KEYS)
         needed = "keys-read" if method == "GET" else "keys-write"
         namespace = path.partition("/")[0]
         if not any(self._users.may(asking.user, [each]) for each in (needed, f"{needed}:{namespace}")):
             return _plain(401, "")
         try:
-            body, once = read_body(asking.http), None
+            body = read_body(asking.http)
+            once = None
             if method == "GET":
                 catch_up(asking.node, asking.options, self._config.timeout)
             elif "Idempotency-Key" in asking.http.headers:

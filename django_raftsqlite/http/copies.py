@@ -78,7 +78,8 @@ def load_file(alias: str, node: Gateway, begun: bytes, rest: Stream, backups: Pa
     with scratch_folder(config) as folder:
         path = folder / "loaded.sqlite3"
         with path.open("wb") as file:
-            size, block = 0, begun
+            size = 0
+            block = begun
             while block:
                 size += len(block)
                 if size > MOST_LOADED:

@@ -113,7 +113,8 @@ def refuse_implicit_joins(sql: str, hidden: Hidden) -> None:
     """Raise Refused for a `NATURAL` or `USING` join that may compare a hidden column."""
     if (table := named_table(sql, hidden)) is None:
         return
-    columns, words = {column for _, column in hidden}, tokens(sql)
+    columns = {column for _, column in hidden}
+    words = tokens(sql)
     for word in words:
         listed = takewhile(lambda each: each.text != ")", words) if word.text.upper() == "USING" else ()
         if word.text.upper() == "NATURAL" or any(each.name.lower() in columns for each in listed):
@@ -135,7 +136,8 @@ def masked(sql: str, hidden: Hidden, describe: Callable[[str], tuple[list[str] |
         return sql
     first = words.index("RETURNING")
     last = next((n for n in range(first, len(words)) if words[n] in {"ORDER", "LIMIT", ";"}), None)
-    begin, end = outer[first][0] + len("RETURNING"), len(sql) if last is None else outer[last][0]
+    begin = outer[first][0] + len("RETURNING")
+    end = len(sql) if last is None else outer[last][0]
     commas = [place for place, token in outer[first:last] if token.text == ","]
     table = quoted(target_table(sql))
 

@@ -105,7 +105,8 @@ def _rows(connection: SQLiteConnection, name: str, *, rowids: bool, kind: str = 
     values = ", ".join(_VALUE.format(column) for column in columns)
     order = f"ORDER BY {rowid}" if rowid else ""
     rows: Any = connection.execute(f"SELECT {rowid or 'NULL'}, {values} FROM {table} {order}")
-    expected, encoding = 1, connection.pragma("encoding")
+    expected = 1
+    encoding = connection.pragma("encoding")
     for number, *stored in rows:
         row = (_literal(value, encoding) for value in stored)
         if rowid is None or (number == expected and not kind):

@@ -45,7 +45,8 @@ def members_of(status: NodeStatus, url: str, urls: Mapping[str, str]) -> list[di
 
 def status_of(status: NodeStatus, url: str, members: list[Any], *, sequence: int) -> dict[str, Any]:
     """Return the answer to `/status`, with those parts of rqlite's answer that clients read."""
-    applied, leader = status["applied_index"], status["leader"] or ""
+    applied = status["applied_index"]
+    leader = status["leader"] or ""
     state = {"leader": "Leader", "candidate": "Candidate"}.get(status["role"], "Follower")
     return {
         "build": {"version": VERSION},

@@ -90,7 +90,8 @@ def _run(overlay: SQLiteConnection, planned: Planned, options: Options, room: Ro
     try:
         with cursor_under(Rules(write=planned.sql), overlay) as (cursor, columns):
             rows = cursor.execute(planned.sql, planned.values or None)
-            names, declared = [each[0] for each in columns], [(each[1] or "").lower() for each in columns]
+            names = [each[0] for each in columns]
+            declared = [(each[1] or "").lower() for each in columns]
             for _ in encode_rows(names, declared, rows, options, room):
                 pass
     except Exception as error:

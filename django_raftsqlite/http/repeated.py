@@ -43,7 +43,9 @@ class Repeatable:
         digest = hashlib.sha256()
         for part in (str(request.method).encode(), request.get_full_path().encode(), body):
             digest.update(len(part).to_bytes(8, "big") + part)
-        self.node, self.name, self.asked = node, (user, key), digest.digest()
+        self.node = node
+        self.name = (user, key)
+        self.asked = digest.digest()
 
     def look(self, connection: Connection) -> None:
         """Raise AnsweredBefore if the key is known, or BadRequest if another request had it."""

@@ -132,7 +132,8 @@ class RequestRunner:
             return [StatementOutcome(refused, 0.0, reads=False)]
         told: list[StatementOutcome] = []
         connection = self._node.connect(self._timeout)
-        seconds, room = time_limit(self._options.longest), self._returned
+        seconds = time_limit(self._options.longest)
+        room = self._returned
 
         def work() -> None:
             told.clear()
@@ -316,7 +317,8 @@ class RequestRunner:
             if traits(sql).dml:  # a later statement may ask through the schema
                 rows, rowid = (0, None) if isinstance(answer, Exception) else (answer.rowcount, answer.lastrowid)
                 self._counts = Counts(self._counts.rowid if rowid is None else rowid, rows, self._counts.total + rows)
-        answers, seconds = iter(given), (monotonic() - began) / len(units)
+        answers = iter(given)
+        seconds = (monotonic() - began) / len(units)
         told = []
         for unit in units:
             found = [answer for _, answer in zip(unit.parts, answers, strict=False)]

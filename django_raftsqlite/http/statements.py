@@ -188,7 +188,8 @@ class Guard:
 
 def describe(file: DatabaseFile, select: str, hidden: Hidden) -> Iterator[tuple[list[str] | None, bool]]:
     """Yield the names of a SELECT's columns, or None if it has an error, and whether it reads a hidden column."""
-    model, rules = _model(file), Rules(hidden)
+    model = _model(file)
+    rules = Rules(hidden)
     _column_names(model, select, rules)
     yield _column_names(model, select, None), rules.wanted is not None  # hiding a column changes its name
 

@@ -20,7 +20,8 @@ import time
 from contextlib import suppress
 from types import FrameType
 
-STOP_AT, KILL_AT = 0.6, 0.9
+STOP_AT = 0.6
+KILL_AT = 0.9
 """The fractions of a lease after which the command gets SIGTERM and SIGKILL."""
 
 FORWARDED = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)

@@ -71,7 +71,8 @@ class WorkerSignals(StopSignals):
 
 def _nudge(received: socket.socket) -> None:
     """Read the numbers of the signals that come, until the other end is closed."""
-    main, count = threading.main_thread().ident or 0, 0
+    main = threading.main_thread().ident or 0
+    count = 0
     receive = outlives_shortages(received.recv)
     with received:
         while number := receive(1):

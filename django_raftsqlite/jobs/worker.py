@@ -274,7 +274,8 @@ class Worker:
     def _call(self, stored: DBTaskResult[Any, Any]) -> Any:
         from django_tasks_db.compat import TaskContext, normalize_json, task_started  # noqa: PLC0415
 
-        task, result = stored.task, stored.task_result
+        task = stored.task
+        result = stored.task_result
         task_started.send(sender=type(task.get_backend()), task_result=result)
         context: list[Any] = [TaskContext(task_result=result)] if task.takes_context else []
         try:
@@ -346,7 +347,8 @@ class Worker:
 
 def _ending_children(call: Callable[[], Any]) -> Any:
     """Call a task, and end a forked child that leaves it. That would store a result, and go on as a second worker."""
-    parent, status = os.getpid(), 0
+    parent = os.getpid()
+    status = 0
     try:
         value = call()
         if os.getpid() == parent:

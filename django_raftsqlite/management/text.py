@@ -49,7 +49,8 @@ def render_overview(clusters: Mapping[str, NodeStatus], now: float) -> str:
 
     rows = [("database", "leader", "applied", "protocol", "archive", "backup", "drill")]
     for alias, status in clusters.items():
-        archive, backup = status.get("archive"), status.get("last_backup")
+        archive = status.get("archive")
+        backup = status.get("last_backup")
         rows.append(
             (
                 alias,

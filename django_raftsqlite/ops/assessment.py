@@ -57,7 +57,8 @@ class Assessment:
 
     def __init__(self, more: Iterable[Path] = ()) -> None:
         database = connections.settings[DEFAULT_DB_ALIAS]
-        options, is_file = database["OPTIONS"], "sqlite" in database["ENGINE"]
+        options = database["OPTIONS"]
+        is_file = "sqlite" in database["ENGINE"]
         self.postgresql: bool = not is_file or options.get("compatibility") == "postgresql"
         paths, self.left_out = sources.find_files([*sources.project_folders(), *more], (".py", *_SQL_SUFFIXES))
         self.files = [Path(each) for each in paths if not each.lower().endswith(_SQL_SUFFIXES)]
@@ -112,7 +113,8 @@ class Assessment:
                     self.unseen.append(Finding(sources.shown(path), line, f"the file cannot be read: {reason}"))
 
     def _comparisons(self, source: sources.Source) -> Iterator[Finding]:
-        path, advice = sources.shown(source.path), [comparisons.advice(postgresql=self.postgresql)]
+        path = sources.shown(source.path)
+        advice = [comparisons.advice(postgresql=self.postgresql)]
         found = list(comparisons.changed_comparisons(source, postgresql=self.postgresql))
         if sources.is_migration(source.path) and any(each.matches for each in found):
             return  # it has a branch for SQLite
@@ -123,7 +125,8 @@ class Assessment:
             yield Finding(path, call.lineno, f"`{ast.unparse(call)}` will be {result}.", advice)
 
     def _read_sql(self, source: sources.Source, dialect: Dialect) -> None:
-        path, is_migration = sources.shown(source.path), sources.is_migration(source.path)
+        path = sources.shown(source.path)
+        is_migration = sources.is_migration(source.path)
         seen = set()
         for sql in raw_sql.raw_sql(source, dialect.tables):
             verdicts = list(dialect.judge(sql, is_old=is_migration))
@@ -139,7 +142,8 @@ class Assessment:
 
     def _read_script(self, path: Path, dialect: Dialect) -> None:
         """Read a file of SQL. It belongs to the migrations that mention it, or have its name."""
-        text, mention = sources.read_sql(path), re.compile(rb"""["'/]%b["']""" % re.escape(os.fsencode(path.name)))
+        text = sources.read_sql(path)
+        mention = re.compile(rb"""["'/]%b["']""" % re.escape(os.fsencode(path.name)))
         users = [name for name, code in self._contents.items() if name == _label(path) or mention.search(code)]
         sql = raw_sql.RawSql(ast.Constant(text), text, raw_sql.Shape.STATEMENTS)
         for verdict in dialect.judge(sql, is_old=bool(users)):
@@ -215,10 +219,12 @@ def _concerns_the_move(message: checks.CheckMessage) -> bool:
 
 def _of_check(message: checks.CheckMessage) -> Finding:
     """Return a message with the place of the first model or field that it names, or else of its object."""
-    subject, member = getattr(message.obj, "model", message.obj), getattr(message.obj, "name", None)
+    subject = getattr(message.obj, "model", message.obj)
+    member = getattr(message.obj, "name", None)
     for label, name, part in re.findall(r"\b(\w+)\.([A-Z]\w*)(?:\.(\w+))?", str(message.msg))[:1]:
         with suppress(LookupError):
-            subject, member = apps.get_model(label, name), part
+            subject = apps.get_model(label, name)
+            member = part
     advice = message.hint or f'If the site can do without, add "{message.id}" to SILENCED_SYSTEM_CHECKS.'
     return Finding(*_place(subject, member), f"({message.id}) {message.msg}", (str(advice),))
 

@@ -26,7 +26,8 @@ class DatabaseValidation(BaseDatabaseValidation):
     """The checks of ``manage.py check --database <alias>`` and ``migrate``; they may ask the node, if it runs."""
 
     def check(self, **kwargs: Any) -> Messages:
-        alias, settings_dict = self.connection.alias, self.connection.settings_dict
+        alias = self.connection.alias
+        settings_dict = self.connection.settings_dict
         found = super().check(**kwargs) + check_alias(alias, settings_dict) + check_group(alias, settings_dict)
         configuration = _configured(alias, settings_dict)
         if configuration is not None:

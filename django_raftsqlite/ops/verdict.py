@@ -178,7 +178,8 @@ def _of_statements(status: NodeStatus, now: float) -> Iterator[Finding]:
         yield Finding(
             f"One long statement has been running for {seconds(applying['seconds'])}, and writes wait: {what}"
         )
-    oldest, wal = status.get("oldest_snapshot") or 0.0, status.get("wal_bytes") or 0
+    oldest = status.get("oldest_snapshot") or 0.0
+    wal = status.get("wal_bytes") or 0
     if oldest > OLD_READER and wal > LARGE_WAL:
         yield Finding(
             f"A reader that is {seconds(oldest)} old keeps the -wal file ({size(wal)}) from shrinking. The log of "

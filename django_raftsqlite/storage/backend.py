@@ -118,7 +118,8 @@ class GroupStorage(Storage):
         def rename() -> str:
             return clean_name(self.get_available_name(*_requested.get((name, None))))
 
-        size, file = 0, getattr(content, "file", None)
+        size = 0
+        file = getattr(content, "file", None)
         # Django measures other streams by seeking to their end, from which a GzipFile of a download cannot return.
         if "size" in vars(content) or isinstance(getattr(file, "raw", file), io.BytesIO | io.FileIO):
             with suppress(AttributeError, OSError):  # a pipe does not know its size
@@ -145,7 +146,8 @@ class GroupStorage(Storage):
         return not name or self.find(name) is not None or any(self.store.below(name, page=1))
 
     def listdir(self, path: str) -> tuple[list[str], list[str]]:
-        directory, store = clean_name(path), self._shared_store
+        directory = clean_name(path)
+        store = self._shared_store
         store.database.honor_read_level()
         return store.children(directory)
 

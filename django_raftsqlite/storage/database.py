@@ -143,7 +143,8 @@ class NodeDatabase:
                 for address, space in spaces.items()
                 if "free" in space
             }
-            self._reports, self._admitted = (monotonic() + REPORT_SECONDS, disks), 0
+            self._reports = (monotonic() + REPORT_SECONDS, disks)
+            self._admitted = 0
         return disks
 
 

@@ -56,7 +56,9 @@ class History:
 
     def __init__(self, store: Store, moment: float) -> None:
         store.database.catch_up()
-        self._store, self._moment, self._began = store, moment, time.time()
+        self._store = store
+        self._moment = moment
+        self._began = time.time()
         self._deleted: dict[str, list[Version]] = {}
         for row in store._rows(f"{_DELETED} AND changed > ?", moment - SLACK_SECONDS):
             self._deleted.setdefault(row[1], []).append(Version(Entry(*row[:5]), row[5]))
@@ -81,7 +83,8 @@ class History:
 
     def restore(self, named: Iterable[str]) -> Outcome:
         """Give each name back to its file of the moment. ``named`` are the names in the site's restored rows."""
-        outcome, needed = Outcome(), set(named)
+        outcome = Outcome()
+        needed = set(named)
         for name in sorted(needed | self._deleted.keys()):
             holder = self.holder(name, slack=SLACK_SECONDS if name in needed else 0.0)
             present = self._store.find(name, ask_leader=False)
@@ -103,7 +106,8 @@ class History:
 
     def _revive(self, version: Version) -> bool:
         """Store a deleted file again in place of the name's present file. Return False if it was swept meanwhile."""
-        entry, now = version.entry, time.time()
+        entry = version.entry
+        now = time.time()
         batch: list[Asked] = [
             ("INSERT INTO raftsqlite_files_gaps VALUES (?, ?, ?)", (entry.id, version.deleted, now)),
             (_DELETE, (now, self._store.keep_deleted, entry.name)),

@@ -202,7 +202,9 @@ class Store:
         - ``replaces`` is a file that must still have the name. Otherwise this raises FileChanged.
         """
         self._sweep_if_due()
-        file, digest, total = secrets.randbits(63), hashlib.sha256(), 0
+        file = secrets.randbits(63)
+        digest = hashlib.sha256()
+        total = 0
         try:
             for number, (data, last) in enumerate(_chunks(pieces)):
                 total += len(data)
@@ -304,7 +306,8 @@ class Store:
         while rows := self._rows("SELECT id, size FROM raftsqlite_files WHERE expires <= ? LIMIT 100", now):
             for file, size in rows:
                 if self._purge(file, expired=now):
-                    count, total = count + 1, total + size
+                    count = count + 1
+                    total = total + size
         return count, total
 
     def _purge(self, file: int, *, expired: float = float("inf")) -> bool:

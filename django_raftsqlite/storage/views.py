@@ -146,7 +146,9 @@ def _send(request: HttpRequest, store: Store, entry: Entry, kind: str, headers: 
         for header, value in (headers if conditional.status_code == 304 else _SAFETY).items():
             conditional[header] = value
         return conditional
-    start, end, status = 0, entry.size, 200
+    start = 0
+    end = entry.size
+    status = 200
     if request.method == "GET" and request.META.get("HTTP_IF_RANGE", etag) == etag:
         wanted = _range(request.META.get("HTTP_RANGE", ""), entry.size)
         if wanted is not None:

@@ -103,7 +103,8 @@ def _read_own(given: Given) -> Configuration:
     if not testing:
         check_variables(given)
     address, peers = read_members(given)
-    join, learner = read_join(given, address), read_learner(given)
+    join = read_join(given, address)
+    learner = read_learner(given)
     secrets, tls = read_credentials(given)
     discovery = read_discovery(given, tls is not None)
     secret, second_secret = (*(secrets.found if secrets else ()), None, None)[:2]
@@ -111,10 +112,16 @@ def _read_own(given: Given) -> Configuration:
     if testing:
         # A test database is a group of its own: no peers, no ports, nothing fsynced, and a TestCase may
         # hold its transaction for minutes.
-        address, peers, join, secret, second_secret, tls = LOCALHOST, (LOCALHOST,), (), None, None, None
+        address = LOCALHOST
+        peers = (LOCALHOST,)
+        join = ()
+        secret = None
+        second_secret = None
+        tls = None
         discovery = None
     lease_timeout = values.read_seconds(given, "lease_timeout")
-    name, timeout = read_name(given), values.read_seconds(given, "timeout")
+    name = read_name(given)
+    timeout = values.read_seconds(given, "timeout")
     node = NodeConfig(
         name=name,
         address=address,

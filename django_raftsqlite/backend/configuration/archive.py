@@ -37,19 +37,25 @@ def read_archive(given: Given) -> ArchiveConfig | None:
         return None
     unknown = [key for key in archive if key not in KEYS]
     storage = archive.get("storage")
-    interval, hold = archive.get("interval", INTERVAL_SECONDS), archive.get("hold", HOLD)
+    interval = archive.get("interval", INTERVAL_SECONDS)
+    hold = archive.get("hold", HOLD)
     least, most = INTERVALS
     if unknown:
-        where, fault = "", f"has the unknown key {unknown[0]!r}.{suggest(str(unknown[0]), KEYS)}"
+        where = ""
+        fault = f"has the unknown key {unknown[0]!r}.{suggest(str(unknown[0]), KEYS)}"
     elif storage is None:
-        where, fault = '["storage"]', "is missing."
+        where = '["storage"]'
+        fault = "is missing."
     elif not isinstance(storage, str) or storage not in settings.STORAGES:
-        where, fault = '["storage"]', f"is {storage!r}; STORAGES has {listed(settings.STORAGES)}."
+        where = '["storage"]'
+        fault = f"is {storage!r}; STORAGES has {listed(settings.STORAGES)}."
     elif isinstance(interval, bool) or not isinstance(interval, int | float) or not least <= interval <= most:
-        where, fault = '["interval"]', f"is {interval!r}."
+        where = '["interval"]'
+        fault = f"is {interval!r}."
         advice = f"Write a number of seconds from {least:g} to {most:g}, such as {INTERVAL_SECONDS:g}."
     elif isinstance(hold, bool) or not isinstance(hold, int) or hold < 0:
-        where, fault = '["hold"]', f"is {hold!r}."
+        where = '["hold"]'
+        fault = f"is {hold!r}."
         advice = f"Write a number of bytes, 0 or more, such as {HOLD}."
     else:
         wrapper = load_backend("django_raftsqlite").DatabaseWrapper

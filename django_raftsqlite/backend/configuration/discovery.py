@@ -63,7 +63,8 @@ class Services:
         try:
             resolver = dns.resolver.Resolver(configure=self.server is None)
             if self.server is not None:
-                resolver.nameservers, resolver.port = [self.server[0]], self.server[1]
+                resolver.nameservers = [self.server[0]]
+                resolver.port = self.server[1]
             records = resolver.resolve(self.name, "SRV", lifetime=SECONDS, search=False)
         except (dns.exception.DNSException, OSError) as error:
             raise LookupFailed(f"{self.name} was not found: {error}") from error

@@ -16,7 +16,9 @@ LOCALHOST = "localhost"
 
 def read_members(given: Given) -> tuple[str, tuple[str, ...]]:
     """Return this node's address and the group's initial members (none if it joins, or looks them up)."""
-    node, peers, join = given.option("node"), given.option("peers"), given.option("join")
+    node = given.option("node")
+    peers = given.option("peers")
+    join = given.option("join")
     if node is None:
         if peers is not None or join is not None:
             other = "peers" if peers is not None else "join"

@@ -12,7 +12,10 @@ from .given import Given
 N = TypeVar("N", int, float)
 
 _ANY = (sys.float_info.min, sys.float_info.max)
-_KIB, _MIB, _GIB, _TIB = 1 << 10, 1 << 20, 1 << 30, 1 << 40
+_KIB = 1 << 10
+_MIB = 1 << 20
+_GIB = 1 << 30
+_TIB = 1 << 40
 
 SECONDS = {
     "timeout": _ANY,

@@ -56,5 +56,6 @@ def register(registry: FunctionRegistry) -> None:
 
 
 def _compare(key: Callable[[str], Any], left: str, right: str) -> int:
-    one, other = key(left), key(right)
+    one = key(left)
+    other = key(right)
     return int(one > other) - int(one < other)

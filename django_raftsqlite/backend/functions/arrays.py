@@ -96,9 +96,12 @@ def _split(element_type: str) -> tuple[str, tuple[str, ...]]:
 def _parse_literal(text: str) -> list[Any]:
     """Return the nested lists of texts in PostgreSQL's `{a,"b c",NULL}`."""
     stack: list[list[Any]] = [[]]
-    position, last, end = 0, "{", len(text.rstrip(_SPACE))
+    position = 0
+    last = "{"
+    end = len(text.rstrip(_SPACE))
     while position < end and (match := _TOKEN.match(text, position)) and len(stack) <= MAX_DIMENSIONS + 1:
-        position, (mark, quoted, bare) = match.end(), match.groups()
+        position = match.end()
+        (mark, quoted, bare) = match.groups()
         allowed = {",": "}v", "}": "{}v"}.get(mark, "{,")
         if last not in allowed or (len(stack) == 1 and (mark != "{" or stack[0])):
             break
@@ -285,7 +288,8 @@ def order(text: str | None, text_key: Callable[[str], bytes] = str.encode) -> by
         return None
     if text[1:2] != "[":
         return b"".join([_element_order(each, text_key) for each in decode(text)]) + b"\0"
-    shape, elements = shape_of(decode(text)), (_element_order(each, text_key) for each in flattened(text))
+    shape = shape_of(decode(text))
+    elements = (_element_order(each, text_key) for each in flattened(text))
     return b"".join([*elements, b"\0", *(n.to_bytes(4) for n in (len(shape), *shape))])
 
 

@@ -19,7 +19,8 @@ _SPACES: Final = " \t\n\r\v\f"
 _NUMBER: Final = r"[+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]{1,9})?"
 _DATE: Final = r"([0-9]{4})-([0-9]{1,2})-([0-9]{1,2})"
 _TIME: Final = r"([0-9]{1,2}):([0-9]{1,2})(?::([0-9]{1,2})(\.[0-9]*)?)? ?(Z|UTC|[+-][0-9]{2}(?::?[0-9]{2})?)?"
-_TRUE, _FALSE = ("true", "yes"), ("false", "no")
+_TRUE = ("true", "yes")
+_FALSE = ("false", "no")
 
 
 def _matched(pattern: str, text: str) -> re.Match[str]:

@@ -29,7 +29,8 @@ _PLAIN: Final = b"\1"
 _GLIBC_IDEOGRAPHS: Final = range(0x4E00, 0x9FA6)
 _SYLLABLES: Final = range(0xAC00, 0xD7A4)
 
-_INVISIBLE, _PUNCTUATION = b"\xc0", b"\xc1"
+_INVISIBLE = b"\xc0"
+_PUNCTUATION = b"\xc1"
 """Bytes that UTF-8 lacks. Each stands before such characters beyond ASCII, and sorts them after those of ASCII."""
 _SPELLING_ORDER: Final = bytes(
     dict.fromkeys(
@@ -140,7 +141,8 @@ def en_us(text: Any) -> Any:
     if type(text) is not str:
         return text
     if text.isascii():
-        data, (letters, cases, ignored) = text.encode(), _glibc_ascii()
+        data = text.encode()
+        (letters, cases, ignored) = _glibc_ascii()
         case = data.translate(cases, ignored).rstrip(_PLAIN)
         return b"\0".join((data.translate(letters, ignored), b"", case, data.translate(_SPELL)))
     levels = _IN_GLIBC.levels(text)
@@ -160,7 +162,8 @@ def icu(text: Any) -> Any:
     if type(text) is not str:
         return text
     if text.isascii():
-        data, (letters, cases, ignored) = text.encode(), _icu_ascii()
+        data = text.encode()
+        (letters, cases, ignored) = _icu_ascii()
         case = data.translate(cases, ignored).rstrip(_PLAIN)
         return b"\0".join((data.translate(letters, ignored), b"", case, data))
     return b"\0".join(_IN_ICU.levels(text))

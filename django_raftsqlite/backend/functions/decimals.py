@@ -22,7 +22,8 @@ STORED_DIGITS: Final = 15
 _INTEGERS: Final = range(-(2**63), 2**63)
 _SIGNIFICANT: Final = 16  # the fewest significant digits of an inexact result
 _MAX_PLACES: Final = 1000  # of an inexact result
-_MAX_BEFORE_POINT, _MAX_AFTER_POINT = 131_072, 16_383
+_MAX_BEFORE_POINT = 131_072
+_MAX_AFTER_POINT = 16_383
 _OVERFLOW: Final = "value overflows numeric format"
 
 
@@ -86,7 +87,8 @@ def to_sqlite(value: Decimal) -> int | float:
     """
     if value.adjusted() < 19 and value == (whole := int(value)) and whole in _INTEGERS:
         return whole
-    nearest, short = float(value), _STORED.plus(value)
+    nearest = float(value)
+    short = _STORED.plus(value)
     if short != value and float(short) == nearest:
         return math.nextafter(nearest, math.inf if value > short else -math.inf)
     return nearest
@@ -135,7 +137,8 @@ def _places_for(magnitude: int, *operands: Decimal) -> int:
 def _divide(dividend: Decimal, divisor: Decimal) -> Decimal:
     if not divisor:
         raise DataError("division by zero")
-    (high, first), (low, second) = _weight(dividend), _weight(divisor)
+    (high, first) = _weight(dividend)
+    (low, second) = _weight(divisor)
     places = _places_for(4 * (high - low - (first <= second)), dividend, divisor)
     cut = _EXACT.divide_int(dividend.scaleb(places + 1, _EXACT), divisor)
     return rounded(cut.scaleb(-places - 1, _EXACT), places)
@@ -274,7 +277,8 @@ class _Sums:
     """The count, the sum and the sum of squares of the values in a frame, from which ``finish`` makes the result."""
 
     def __init__(self, finish: Callable[..., Decimal | None], *, squares: bool) -> None:
-        self._finish, self._squares = finish, squares
+        self._finish = finish
+        self._squares = squares
         self._places: dict[int, int] = {}  # how many values have each number of places
         self._total = self._total_of_squares = Decimal(0)
 

@@ -43,7 +43,8 @@ def _levenshtein(source: str, target: str, insertion: int = 1, deletion: int = 1
         raise DataError(f"levenshtein argument exceeds maximum length of {_MAX_COMPARED} characters")
     row = [place * insertion for place in range(len(target) + 1)]
     for letter in source:
-        before, cost = row, row[0] + deletion
+        before = row
+        cost = row[0] + deletion
         row = [cost]
         for other, diagonal, above in zip(target, before, before[1:], strict=False):
             cost = min(cost + insertion, above + deletion, diagonal if letter == other else diagonal + change)
@@ -146,7 +147,9 @@ def _jsonb_typeof(text: str) -> str:
 
 
 def _jsonb_set(text: str, path: str, new: str, creates: int = 1) -> str:
-    root, value, steps = jsonb.parse(text), jsonb.parse(new), _array(path)
+    root = jsonb.parse(text)
+    value = jsonb.parse(new)
+    steps = _array(path)
     if len(arrays.shape_of(steps)) > 1:
         raise DataError("wrong number of array subscripts")
     if not isinstance(root, dict | list):

@@ -90,7 +90,9 @@ def by_value(text: str | None) -> str | None:
 
 def spellings(text: str, limit: int) -> list[str] | None:
     """Return all canonical texts whose value equals that of ``text``, or None if there are more than ``limit``."""
-    text, found, start = by_value(text) or "", [""], 0
+    text = by_value(text) or ""
+    found = [""]
+    start = 0
     for match in re.finditer(rf"{_STRING}|[0-9]+\.[0-9]+|([0-9]+)", text):
         if match[1]:
             found = [each + text[start : match.end()] + zero for each in found for zero in ("", ".0")]
@@ -161,7 +163,8 @@ def contains(whole: str | None, part: str | None) -> bool | None:
     """`pg1_json_contains(json, json)`: the operator `@>`."""
     if whole is None or part is None:
         return None
-    outer, inner = _parse_constant(whole), _parse_constant(part)
+    outer = _parse_constant(whole)
+    inner = _parse_constant(part)
     return _contains(outer, [inner] if isinstance(outer, list) and not isinstance(inner, list | dict) else inner)
 
 

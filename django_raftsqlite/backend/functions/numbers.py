@@ -132,7 +132,8 @@ class _Spread:
     """The variance of the floats in a frame, by the method of Youngs and Cramer, which PostgreSQL uses too."""
 
     def __init__(self, sample: int, *, root: bool) -> None:
-        self._sample, self._root = sample, root
+        self._sample = sample
+        self._root = root
         self._values: list[float] = []
         self._sums = 0.0, 0.0, 0.0  # of the first values, so that a growing frame need not add those again
 

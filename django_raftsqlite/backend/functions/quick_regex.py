@@ -27,7 +27,8 @@ from .words import WordCache
 _GAP: Final = f"{ANY}*?"
 _GAPS: Final = {f"{ANY}*": [_GAP], f"{ANY}+": [ANY, _GAP], f"{ANY}+?": [ANY, _GAP]}
 _BOUNDARIES: Final = {"m": r"\b(?=\w)", "M": r"\b(?!\w)", "y": r"\b", "Y": r"(?!\b)"}
-_LETTERS, _SIGNS = 0x20000, 0xF0000
+_LETTERS = 0x20000
+_SIGNS = 0xF0000
 """The starts of two large blocks, of ideographs and for private use. Python takes only the first for letters."""
 _MAX_SLACK: Final = 1000
 _FEW: Final = 3
@@ -127,7 +128,9 @@ class _Translator(regex.Translator):
         for bit, ranges in enumerate(sets):
             for edge in (edge for low, high in ranges for edge in (low, high + 1)):
                 changes[edge] = changes.get(edge, 0) ^ 1 << bit
-        edges, symbols, known = sorted(changes), [], dict[int, int]()
+        edges = sorted(changes)
+        symbols = []
+        known: dict[int, int] = {}
         for edge, member_of in zip(edges, accumulate((changes[edge] for edge in edges), xor), strict=True):
             block = _LETTERS if member_of & 1 else _SIGNS  # the first set is that of words
             symbols.append(chr(edge if edge < 128 else known.setdefault(member_of, block + len(known))))
@@ -150,7 +153,8 @@ def prepared(pattern: str, ignores_case: int, only_ascii: bool) -> regex.Prepare
         translated = translator.translate()
         classes, symbol = translator.symbols()
         if len(translated := translated.translate(classes)) <= regex.MAX_TRANSLATED:
-            search, quick_length = re.compile(translated).search, patterns.quick_length(translated)
+            search = re.compile(translated).search
+            quick_length = patterns.quick_length(translated)
             return regex.Prepared(search, translated, quick_length, None if only_ascii else symbol)
     # This words the errors. It also serves back references, which fail above because no group captures.
     return regex.prepared(pattern, ignores_case, only_ascii)

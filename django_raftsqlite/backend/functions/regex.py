@@ -23,7 +23,8 @@ MAX_LENGTH: Final = 10_000
 MAX_DEPTH: Final = 50
 MAX_TRANSLATED: Final = 1_000_000
 LAST: Final = 0x10FFFF
-ANY, NOTHING = "(?s:.)", r"[^\x00-\U0010ffff]"
+ANY = "(?s:.)"
+NOTHING = r"[^\x00-\U0010ffff]"
 
 _CONTROLS: Final = dict(zip("abBefnrtv", "\a\b\\\x1b\f\n\r\t\v", strict=True))
 _SHORTHANDS: Final = {"d": "digit", "s": "space", "w": "word"}
@@ -50,7 +51,8 @@ def _unsupported(what: str) -> NotSupportedError:
 
 
 def _complement(ranges: Iterable[tuple[int, int]]) -> Ranges:
-    found, start = [], 0
+    found = []
+    start = 0
     for low, high in sorted(ranges):
         if low > start:
             found.append((start, low - 1))
@@ -64,10 +66,13 @@ class Translator:
     def __init__(self, pattern: str, *, ignores_case: bool, highest: int) -> None:
         if len(pattern) > MAX_LENGTH:
             raise _unsupported(f"more than {MAX_LENGTH} characters")
-        self._pattern, self._at = pattern, 0
-        self._ignores_case, self._highest = ignores_case, highest
+        self._pattern = pattern
+        self._at = 0
+        self._ignores_case = ignores_case
+        self._highest = highest
         self._dot_stops = self._anchors_at_lines = self._expanded = False
-        self._opened, self._closed = 0, set[int]()
+        self._opened = 0
+        self._closed: set[int] = set()
 
     def translate(self) -> str:
         literal = bool(self._take(r"\*\*\*="))
@@ -91,7 +96,8 @@ class Translator:
             elif letter in "tx":
                 self._expanded = letter == "x"
             elif letter in "mnpsw":
-                self._dot_stops, self._anchors_at_lines = letter in "mnp", letter in "mnw"
+                self._dot_stops = letter in "mnp"
+                self._anchors_at_lines = letter in "mnw"
             elif letter != "q":
                 raise _invalid("invalid embedded option")
         return "q" in letters
@@ -108,7 +114,8 @@ class Translator:
     def _sequence(self, depth: int) -> str:
         if depth > MAX_DEPTH:
             raise _unsupported(f"more than {MAX_DEPTH} levels of parentheses")
-        parts, size = [], 0
+        parts = []
+        size = 0
         self._skip_comments()
         while self._at < len(self._pattern) and self._pattern[self._at] != ")":
             part = self._constraint(depth)
@@ -191,7 +198,8 @@ class Translator:
         raise _invalid("invalid escape \\ sequence")
 
     def _bracket(self) -> str:
-        negated, start = self._take(r"\^"), self._at
+        negated = self._take(r"\^")
+        start = self._at
         ranges: Ranges = []
         while self._at == start or not self._take(r"\]"):
             if self._at == len(self._pattern):

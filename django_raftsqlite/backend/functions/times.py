@@ -81,7 +81,8 @@ def _duration_part(name: str, duration: int | None, signed: int) -> int | None:
     if duration is None:
         return None
     days, rest = _split(duration, signed)
-    seconds, sign = abs(rest) // SECOND, -1 if rest < 0 else 1
+    seconds = abs(rest) // SECOND
+    sign = -1 if rest < 0 else 1
     clock = {"hour": seconds // 3600, "minute": seconds // 60 % 60}.get(name, seconds % 60)
     return days if name == "day" else sign * clock
 

@@ -92,14 +92,16 @@ def _windows(sequence: list[str], wanted: set[str], whole_words: bool) -> Iterat
 
 def _best_start(shared: list[int], others: list[int], wanted: int) -> tuple[float, int]:
     """Return the highest similarity of a window, and its start. Only a shared trigram is worth starting at."""
-    best, start = 0.0, 0
+    best = 0.0
+    start = 0
     for skipped, place in enumerate(shared):
         both = len(shared) - skipped
         if both / wanted <= best:
             break
         either = wanted + len(others) - bisect_left(others, place)
         if both / either > best:
-            best, start = both / either, place
+            best = both / either
+            start = place
     return best, start
 
 

@@ -229,7 +229,8 @@ class Gateway:
 
     def is_in_transaction(self) -> bool:
         """Return whether this process has a write transaction open, apart from a batch. This calls :meth:`status`."""
-        here, found = (self.config.address, os.getpid()), self.status()["transactions"]
+        here = (self.config.address, os.getpid())
+        found = self.status()["transactions"]
         return any((each["node"], each["process"]) == here and each["thread"] != batches.THREAD for each in found)
 
     def has_log_time(self) -> bool:
@@ -278,7 +279,9 @@ class Registry(Generic[T]):
     def __init__(
         self, create: Callable[[str, bool], T], closed: Callable[[T], bool], disown: Callable[[T], None]
     ) -> None:
-        self._create, self._closed, self._disown = create, closed, disown
+        self._create = create
+        self._closed = closed
+        self._disown = disown
         self.opened: dict[str, tuple[object, T]] = {}
         self._mutex = threading.Lock()
         os.register_at_fork(after_in_child=self._forget_in_child)

@@ -474,7 +474,8 @@ def ended_after(connection: Connection, seconds: float, by: str) -> Iterator[Eve
     """
     transaction = connection.transaction
     assert transaction is not None
-    done, late = Event(), Event()
+    done = Event()
+    late = Event()
 
     def watch() -> None:
         while not done.wait(MIN_WAIT_SECONDS if late.is_set() else seconds):
@@ -533,7 +534,8 @@ class DropLog:
     """Counts dropped writes, and logs ``text`` now and then. Any thread may use it; a race only miscounts."""
 
     def __init__(self, log: logging.Logger, text: str) -> None:
-        self._log, self._text = log, text
+        self._log = log
+        self._text = text
         self._count = 0
         self._told = -TOLD_EVERY
 

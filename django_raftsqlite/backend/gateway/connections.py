@@ -212,4 +212,5 @@ def serializable(connection: Any) -> Iterator[None]:
     try:
         yield
     finally:
-        connection.transaction_mode, driver.read_committed = mode, True
+        connection.transaction_mode = mode
+        driver.read_committed = True

@@ -114,8 +114,10 @@ def _as_scalar(node: Any, compiler: Any, target: Type) -> Sql:
 
 def text_as_integer(node: Any, compiler: Any, fraction: str = "{0}") -> Sql:
     """Return a text such as "5.0" as an integer. It is rounded, unless the template ``fraction`` removes that."""
-    sql, number = ordinary(node, compiler), fraction.format("pg1_parse('numeric', {0})")
-    slow, fast = f"pg1_integer({number}, 64)", "CAST({0} AS INTEGER)"
+    sql = ordinary(node, compiler)
+    number = fraction.format("pg1_parse('numeric', {0})")
+    slow = f"pg1_integer({number}, 64)"
+    fast = "CAST({0} AS INTEGER)"
     return repeating(f"iif({fast} || '' <> {{0}}, {slow}, {fast})", [node], sql) or fill(slow, sql)
 
 

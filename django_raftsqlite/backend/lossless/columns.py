@@ -34,7 +34,8 @@ class Conversions(columns.Conversions):
         return self._literal(query, field._db_default_expression.resolve_expression(query, for_save=True), field)
 
     def _converts(self, old: Any, new: Any) -> bool:
-        before, after = type_of_field(old).kind, type_of_field(new).kind
+        before = type_of_field(old).kind
+        after = type_of_field(new).kind
         if before not in _SOURCES.get(after, ()) or has_own_column(new) or before == after != "numeric":
             return False
         return has_own_column(old) or super()._converts(old, new)

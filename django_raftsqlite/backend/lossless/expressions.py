@@ -105,7 +105,8 @@ def _bound(node: Any) -> float:
     if isinstance(node, models.Count | functions.Extract | functions.Length):
         return MAX_ROWS
     if type(node) is CombinedExpression and node.connector in {"+", "-", "*"}:
-        first, second = _bound(node.lhs), _bound(node.rhs)
+        first = _bound(node.lhs)
+        second = _bound(node.rhs)
         return first * second if node.connector == "*" else first + second
     constant = types.number_of(node)
     return math.inf if constant is None else abs(int(constant)) + 1
@@ -140,7 +141,8 @@ def _function(node: Any, compiler: Any) -> Sql | None:
 
 def _cast(node: Any, compiler: Any) -> Sql | None:
     """Fail where SQLite makes 0 or NULL of a value, and keep the microseconds of a time."""
-    source, target = json.as_scalar(node.source_expressions[0]), type_of(node)
+    source = json.as_scalar(node.source_expressions[0])
+    target = type_of(node)
     found = type_of(source)
     if target == types.TEXT and computes_decimal(source):
         return argument(source, compiler, decimals.exact_text)
@@ -160,7 +162,8 @@ def _cast_number(source: Any, compiler: Any, found: types.Type, target: types.Ty
         return None
     # SQLite's cast drops the fraction, which sites rely on. But it makes the greatest integer of all larger numbers.
     if found == FLOAT:
-        sql, slow = argument(source, compiler), "pg1_integer(trunc({0}), 64)"
+        sql = argument(source, compiler)
+        slow = "pg1_integer(trunc({0}), 64)"
         quick = f"iif({{0}} BETWEEN -9e18 AND 9e18, CAST({{0}} AS INTEGER), {slow})"
         return repeating(quick, [source], sql) or fill(slow, sql)
     whole = CombinedExpression(source, "-", CombinedExpression(source, "%%", models.Value(1)))

@@ -108,7 +108,8 @@ def _has_fraction(node: Any) -> bool:
 
 def _may_miss_half(node: Any) -> bool:
     """A float holds 0.5, but not 0.005."""
-    source, places = node.source_expressions[0], types.number_of(node.source_expressions[1])
+    source = node.source_expressions[0]
+    places = types.number_of(node.source_expressions[1])
     had = _places(source)
     if not decimals.is_computed(node) or type_of(source).kind != "numeric" or (places is not None and places >= had):
         return False

@@ -184,7 +184,8 @@ def _near(column: Sql, symbol: str, other: Sql, places: int | None) -> Sql:
 
 
 def _as_read(node: Any, compiler: Any) -> Sql:
-    sql, places = ordinary(node, compiler), type_of(node).places or 0
+    sql = ordinary(node, compiler)
+    places = type_of(node).places or 0
     found = decimals.as_read(node, sql, places)
     if type(node) is Col and wide_decimals.is_wide(types.column_field(node.target)):
         is_long = f"typeof({{0}}) = 'real' AND abs({{0}}) BETWEEN 1e{STORED_DIGITS - places} AND 1e308"

@@ -86,7 +86,8 @@ def advice_for(error: BaseException) -> str | None:
     """Return what to do if SQLite did not understand a statement of a migration, and None for other errors."""
     for frame, _ in traceback.walk_tb(error.__traceback__) if is_foreign(error) else ():
         if migration := migration_in(frame):
-            operation, editor = frame.f_locals["operation"], frame.f_locals.get("schema_editor")
+            operation = frame.f_locals["operation"]
+            editor = frame.f_locals.get("schema_editor")
             raw = isinstance(operation, RunPython | RunSQL | SeparateDatabaseAndState)
             if raw or "syntax error" in str(error) or "unrecognized token" in str(error):
                 raw = raw or not type(operation).__module__.startswith("django.")

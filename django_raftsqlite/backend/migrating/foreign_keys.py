@@ -118,13 +118,15 @@ def cascading(editor: Any, execute: Callable[..., Any], sql: str, *others: Any) 
     params, many, context = others
     places = {token.text.upper(): start for start, token in outer_tokens(sql)}
     end = min(places.get(word, len(sql)) for word in ("ORDER", "LIMIT", ";"))
-    is_returning, cursor = "RETURNING" in places, context["cursor"].cursor
+    is_returning = "RETURNING" in places
+    cursor = context["cursor"].cursor
     with_keys = f"{sql[:end]}\n{',' if is_returning else 'RETURNING'} {_keys(actions)} {sql[end:]}"
     with savepoint(editor), editor.connection.wrap_database_errors:
         editor.connection.connection.keep_turn()
         rows = [row for each in (params if many else [params]) for row in cursor.execute(with_keys, each)]
         _act(editor, actions, [row[-len(actions) :] for row in rows])
-    cursor.rowcount, cursor.description = len(rows), (cursor.description or ())[: -len(actions)] or None
+    cursor.rowcount = len(rows)
+    cursor.description = (cursor.description or ())[: -len(actions)] or None
     cursor._rows = (row[: -len(actions)] for row in rows if is_returning)
     return cursor
 
@@ -135,7 +137,8 @@ def _act(editor: Any, actions: list[Any], deleted: list[Any]) -> None:
     while pending:
         actions, deleted = pending.pop()
         for place, (child, columns, _, values) in enumerate(actions):
-            table, further = quoted(child), [] if values else editor.look_up(_ACTIONS, child)
+            table = quoted(child)
+            further = [] if values else editor.look_up(_ACTIONS, child)
             write = f"UPDATE {table} SET ({columns}) = ({values})" if values else f"DELETE FROM {table}"
             for start in range(0, len(deleted), _KEYS_PER_STATEMENT):
                 keys = ", ".join(f"({row[place]})" for row in deleted[start : start + _KEYS_PER_STATEMENT])

@@ -77,7 +77,8 @@ class InPlace:
         editor = self._editor
         if not self._can_alter(model, old, new):
             return False
-        before, after = self._indexes(model, old), self._indexes(model, new)
+        before = self._indexes(model, old)
+        after = self._indexes(model, new)
         with editor.one_transaction():
             for name in before.keys() - after.keys():
                 editor.execute(f"DROP INDEX {self._quote(name)}", None)
@@ -91,7 +92,8 @@ class InPlace:
 
     def remove_field(self, model: Any, field: Any) -> bool:
         """Drop a column that has an index or a foreign key. Django drops other columns in place, too."""
-        editor, meta = self._editor, model._meta
+        editor = self._editor
+        meta = model._meta
         if field.unique or self._type(field) is None or not (field.db_index or field.remote_field):
             return False
         mentioned = any(field.name in names or field.attname in names for names in meta.unique_together)
@@ -148,14 +150,17 @@ class InPlace:
 
     def _fill(self, model: Any, field: Any, value: str) -> None:
         """Replace the column's NULLs, which can break no foreign key except the column's own."""
-        table, column, written = self._quote(model._meta.db_table), self._quote(field.column), self._editor.written
+        table = self._quote(model._meta.db_table)
+        column = self._quote(field.column)
+        written = self._editor.written
         with written.ignoring() if written and not field.remote_field else nullcontext():
             self._editor.execute(f"UPDATE {table} SET {column} = {value} WHERE {column} IS NULL", None)
 
     def _column(self, model: Any, field: Any) -> str:
         """Return a column's collation, default, check and foreign key as SQL."""
         editor = self._editor
-        parameters, parts = field.db_parameters(editor.connection), []
+        parameters = field.db_parameters(editor.connection)
+        parts = []
         if parameters.get("collation"):
             parts.append(editor._collate_sql(parameters["collation"]))
         if field.has_db_default():
@@ -231,7 +236,8 @@ class InPlace:
         return not before  # only a migration has a model with the new field
 
     def _expressions(self, model: Any) -> list[str]:
-        editor, meta = self._editor, model._meta
+        editor = self._editor
+        meta = model._meta
         with without_stale(model):
             return [
                 *(str(each.create_sql(model, editor)) for each in (*meta.constraints, *meta.indexes)),
@@ -251,7 +257,8 @@ class InPlace:
         from the present columns. Later migrations may rely on that. ``without`` is a field that the table does not
         have yet, and ``instead`` one that replaces the model's field of that name.
         """
-        editor, meta = self._editor, model._meta
+        editor = self._editor
+        meta = model._meta
         editor.run_deferred_sql()  # as a rebuild does
         if any(not name.startswith(DERIVED) for name in self._names(model, "trigger")):
             return False

@@ -60,8 +60,10 @@ class RefusingLosses(Participant):
         """Refuse if a column's new type has changed a text, as an integer's does with "01067"."""
         if self.editor.collect_sql or not self.editor.copies_rows:
             return
-        table, copy = self.rebuild.table, COPY_PREFIX + self.rebuild.table
-        new, untouched = columns_of(read_table(self.editor, copy).clauses), self._untouched()
+        table = self.rebuild.table
+        copy = COPY_PREFIX + self.rebuild.table
+        new = columns_of(read_table(self.editor, copy).clauses)
+        untouched = self._untouched()
         for name, old in self._before.columns.items():
             if name in untouched and name in new and old.type != new[name].type and not _is_computed(new[name]):
                 column = quoted(name)
@@ -73,8 +75,11 @@ class RefusingLosses(Participant):
                     self._refuse([f"the spelling of values in {name}, whose type is not its field's"])
 
     def _read(self) -> _Definition:
-        editor, name, meta = self.editor, self.rebuild.table, self.rebuild.model._meta
-        table, declared = read_table(editor, name), {each.name for each in meta.constraints}
+        editor = self.editor
+        name = self.rebuild.table
+        meta = self.rebuild.model._meta
+        table = read_table(editor, name)
+        declared = {each.name for each in meta.constraints}
         parts = [part for part in (*table.parts, *views_of(editor, name)) if not part.is_ours]
         named = {part.name: part.kind for part in parts if not BY_DJANGO.fullmatch(part.sql)}
         named |= {str(clause.name): "constraint" for clause in table.clauses if clause.name in declared}
@@ -86,7 +91,8 @@ class RefusingLosses(Participant):
 
     def _changing(self) -> list[Any]:
         """Return the fields that the rebuild is meant to add, remove or alter."""
-        rebuild, key = self.rebuild, self.rebuild.model._meta.pk
+        rebuild = self.rebuild
+        key = self.rebuild.model._meta.pk
         altered = (field for pair in rebuild.altered for field in pair)
         fields = [field for field in (rebuild.created, rebuild.deleted, *altered) if field]
         replaces_key = key.auto_created and any(field.primary_key and field.name != key.name for field in fields)
@@ -108,7 +114,8 @@ class RefusingLosses(Participant):
             yield f"the primary key ({', '.join(before.primary_key)})"
 
     def _of_columns(self, after: _Definition) -> Iterator[str]:
-        changing, untouched = {*map(_column, self._changing())}, self._untouched()
+        changing = {*map(_column, self._changing())}
+        untouched = self._untouched()
         for name, old in self._before.columns.items():
             if name not in after.columns and name not in changing:
                 yield f"the column {name}"

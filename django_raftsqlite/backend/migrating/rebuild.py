@@ -33,7 +33,8 @@ class Participant:
     """Something that must outlive a rebuild, or changes what it copies. An object serves one rebuild."""
 
     def __init__(self, rebuild: Rebuild) -> None:
-        self.rebuild, self.editor = rebuild, rebuild.editor
+        self.rebuild = rebuild
+        self.editor = rebuild.editor
 
     def around(self) -> AbstractContextManager[None]:
         """Return the context of all steps, within their transaction."""
@@ -87,8 +88,12 @@ class Rebuild:
     def __init__(
         self, editor: Any, model: Any, created: Any, deleted: Any, altered: Sequence[tuple[Any, Any]]
     ) -> None:
-        self.editor, self.model, self.table = editor, model, strip_quotes(model._meta.db_table)
-        self.created, self.deleted, self.altered = created, deleted, altered
+        self.editor = editor
+        self.model = model
+        self.table = strip_quotes(model._meta.db_table)
+        self.created = created
+        self.deleted = deleted
+        self.altered = altered
         self.given_up: set[str] = set(editor.being_removed)  # the indexes and constraints that are meant to go
         self.order: list[str] = []  # the columns that must come first, if their places matter
         self._steps = ["create", "copy", "drop", "rename"]
@@ -151,7 +156,8 @@ class Rebuild:
     def _copying(self, sql: str) -> str:
         """Return Django's `INSERT` with the participants' columns and values."""
         quote = self.editor.quote_name
-        head, source = f"INSERT INTO {quote(COPY_PREFIX + self.table)} ", quote(self.table)
+        head = f"INSERT INTO {quote(COPY_PREFIX + self.table)} "
+        source = quote(self.table)
         if not sql.startswith(f"{head}(") or not sql.endswith(f" FROM {source}"):
             raise self._unexpected()
         _, columns, rest = split(sql)
@@ -179,7 +185,8 @@ class Rebuild:
 
 def rebuild_script(editor: Any, table: Table) -> list[str]:
     """Return the statements that give a table these clauses and parts, without a model. It keeps its columns."""
-    name, copy = quoted(table.name), quoted(COPY_PREFIX + table.name)
+    name = quoted(table.name)
+    copy = quoted(COPY_PREFIX + table.name)
     parts = [*dict.fromkeys([*views_of(editor, table.name), *table.parts])]
     create = f"CREATE TABLE {copy} ({joined(table.clauses)}){table.options}"
     rowid = [_ROWID] if editor.look_up(_HAS_BARE_ROWID, table.name) else []

@@ -105,7 +105,8 @@ class Skipper:
 
     def _is_idle(self, sql: str, context: Any) -> bool:
         """Return whether a statement only updates or deletes rows of an empty table."""
-        editor, words = self._editor, [token.text for _, token in outer_tokens(sql)]
+        editor = self._editor
+        words = [token.text for _, token in outer_tokens(sql)]
         found = _TARGET.search(" ".join([*words, ";"]))
         if found is None or _writes(sql) != [traits(sql).verb] or traits(sql).verb not in {"UPDATE", "DELETE"}:
             return False
@@ -119,7 +120,8 @@ class Skipper:
 
     def _skips(self, skipped: Skipped, context: Any) -> bool:
         """Name a statement that may be skipped, and return whether it may."""
-        connection, log = self._editor.connection, trial_log.get()
+        connection = self._editor.connection
+        log = trial_log.get()
         is_listed = str(skipped.migration) in listed(connection)
         if log is not None:
             log.append(skipped)

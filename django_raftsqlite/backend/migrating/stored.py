@@ -111,7 +111,8 @@ def views_of(editor: Any, table: str) -> list[Part]:
 
 def with_siblings(editor: Any, triggers: Sequence[Part]) -> list[Part]:
     """Return triggers among all others of their tables, in the order of creation, which decides that of firing."""
-    given, tables = {each.name: each for each in triggers}, {each.table for each in triggers}
+    given = {each.name: each for each in triggers}
+    tables = {each.table for each in triggers}
     stored = map(Part._make, editor.look_up(_PARTS, "") if triggers else ())
     return [given.get(each.name, each) for each in stored if each.table in tables]
 

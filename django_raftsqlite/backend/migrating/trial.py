@@ -59,7 +59,8 @@ def temporary_databases() -> Iterator[None]:
         stack.enter_context(override_settings(**_harmless_settings(folder)))
         for connection in connections.all(initialized_only=True):
             stack.enter_context(connection.execute_wrapper(_refuse))
-        before, paths = dict(connections.settings), dict[object, Path]()
+        before = dict(connections.settings)
+        paths: dict[object, Path] = {}
         for alias, given in before.items():
             shared = before.get(given["TEST"].get("MIRROR"), given)
             place = tuple(str(shared[key]) for key in ("HOST", "PORT", "NAME")) if shared["NAME"] else alias
@@ -180,7 +181,8 @@ class _Progress(io.StringIO):
 
     def __init__(self, alias: str, progress: Callable[[str], object]) -> None:
         super().__init__()
-        self._alias, self._progress = alias, progress
+        self._alias = alias
+        self._progress = progress
 
     def write(self, text: str) -> int:
         if found := re.match(r" *Applying (\S+)\.\.\.", text):

@@ -52,7 +52,8 @@ class Undeclared:
 
     def __init__(self, editor: Any, model: Any, former: Sequence[Any] = ()) -> None:
         meta = model._meta
-        self._editor, self._table = editor, folded(strip_quotes(meta.db_table))
+        self._editor = editor
+        self._table = folded(strip_quotes(meta.db_table))
         fields = [*meta.local_concrete_fields, *former]
         self._columns = {_column(field): field for field in fields}
         self._declared = {each.name for each in (*meta.indexes, *meta.constraints)} | editor.being_removed
@@ -203,7 +204,8 @@ class KeepingUndeclared(Participant):
         if self.editor.collect_sql:
             yield
             return
-        altered, deleted = self.rebuild.altered, self.rebuild.deleted
+        altered = self.rebuild.altered
+        deleted = self.rebuild.deleted
         undeclared = Undeclared(self.editor, self.rebuild.model, [old for old, _ in altered])
         leaving = [old.column for old, new in altered if old.column != new.column]
         views = undeclared.views(leaving + ([deleted.column] if deleted else []))
@@ -262,7 +264,8 @@ def _as_kept(clauses: Sequence[Clause]) -> list[Clause]:
         if clause.kind == "PRIMARY":
             kept.append(clause._replace(sql="UNIQUE"))
         elif clause.kind == "COLUMN":
-            name, rest = next(tokens(clause.sql)).text, without_comments(clause.sql)
+            name = next(tokens(clause.sql)).text
+            rest = without_comments(clause.sql)
             kept.append(clause._replace(sql=f"{name} {KEPT_COLUMN} {rest.removeprefix(name).strip()}"))
         elif clause.kind != "NOT" or clause.column not in keys:
             kept.append(clause)
@@ -294,13 +297,15 @@ def replacing_kept(editor: Any, execute: Callable[..., Any], sql: str, *others: 
     words = list(islice(tokens(str(sql)), 9))
     head = " ".join(token.text for token in words)
     if found := re.match(r"(?i)CREATE (?:UNIQUE )?(INDEX|TRIGGER) (?:IF NOT EXISTS )?(?:main \. )?(.+)", head):
-        kind, name = found[1].lower(), next(tokens(found[2])).name
+        kind = found[1].lower()
+        name = next(tokens(found[2])).name
         if editor.look_up(_IS_KEPT, kind, name):
             with savepoint(editor):
                 editor.execute(f"DROP {kind} {quoted(name)}", None)
                 return execute(sql, *others)
     elif found := re.match(r"(?i)ALTER TABLE \S+ ADD (?:COLUMN )?(.+)", head):
-        table, column = words[2].name, folded(next(tokens(found[1])).name)
+        table = words[2].name
+        column = folded(next(tokens(found[1])).name)
         if any(each.column == column and KEPT_COLUMN in each.sql for each in read_table(editor, table).clauses):
             with _replacing_column(editor, table, column):
                 return execute(sql, *others)

@@ -27,7 +27,9 @@ MOST_KEPT = 100_000
 """The number of changes that are kept. The older ones are deleted after every :data:`DELETED_AT_ONCE` new ones."""
 DELETED_AT_ONCE = 100
 
-CHANGES, WATCHED, NEWEST = service_tables.CHANGES, service_tables.WATCHED, service_tables.NEWEST
+CHANGES = service_tables.CHANGES
+WATCHED = service_tables.WATCHED
+NEWEST = service_tables.NEWEST
 POSITIONS = "raftsqlite_followers"
 """The consumers' positions. No trigger writes them, so they are in an ordinary table."""
 LOCK = "follower "
@@ -72,7 +74,8 @@ def add_watch(editor: Any, model: Any) -> None:
             f"Watch needs protocol version {CHANGE_FEED_SINCE}. Start all members with this release, and run "
             "migrate again when `manage.py raft status` shows that version."
         )
-    table, key = table_of(model), ", ".join(field.column for field in model._meta.pk_fields)
+    table = table_of(model)
+    key = ", ".join(field.column for field in model._meta.pk_fields)
     with editor.one_transaction():
         if not fits(editor, model):
             raise NotSupportedError(f"{table} cannot be watched: it is no table with the primary key {key}.")
@@ -92,7 +95,9 @@ def add_watch(editor: Any, model: Any) -> None:
 
 def require(editor: Any, model: Any) -> str:
     """Bring a watch up to date, and return its name. An automatic many-to-many table needs only its owner's."""
-    look_up, table, owner = editor.look_up, folded(table_of(model)), model._meta.auto_created or model
+    look_up = editor.look_up
+    table = folded(table_of(model))
+    owner = model._meta.auto_created or model
     if not (look_up(EXISTS) and look_up(f"SELECT 1 FROM {WATCHED} WHERE name IN (?, ?)", table, table_of(owner))):
         advice = f'Add Watch("{owner._meta.label}") to a new migration, and run migrate.'
         raise ProgrammingError(f"follow(): the table {table_of(owner)} is not watched. {advice}")
@@ -119,11 +124,13 @@ def update_watches(editor: Any, *, final: bool = False) -> None:
     if editor.collect_sql or not look_up(EXISTS):
         return
     with editor.one_transaction():
-        known, stale = dict(look_up(f"SELECT lower(name), definition FROM {WATCHED}")), []
+        known = dict(look_up(f"SELECT lower(name), definition FROM {WATCHED}"))
+        stale = []
         moved = look_up(f"SELECT lower(tbl_name), 1 FROM {_TRIGGERS}")  # triggers move with a renamed table
         for table in sorted({*known, *dict(moved)}):
             if found := look_up(_DEFINITION, table):
-                stored, wanted = dict(look_up(_FIRING_FIRST, table)), _triggers(editor, table)
+                stored = dict(look_up(_FIRING_FIRST, table))
+                wanted = _triggers(editor, table)
                 if (reloads := known.get(table) != found[0][0] or stored.keys() != wanted.keys()) or stored != wanted:
                     _drop_triggers(editor, table)
                     stale.append((table, found[0][0], wanted, reloads))
@@ -184,7 +191,8 @@ def _triggers(editor: Any, table: str) -> dict[str, str]:
         change = f"{NEWEST} + 1, {apsw.format_sql_value(table)}, {pk}, '{operation}'{more}"
         return f"INSERT INTO {CHANGES} VALUES ({change});"
 
-    key, ends = _key_of(editor, table), editor.look_up(_FOREIGN_KEYS, table)
+    key = _key_of(editor, table)
+    ends = editor.look_up(_FOREIGN_KEYS, table)
     compares = records_ends(editor)
     old, new = ([f"{row}.{quoted(name)}" for (name,) in editor.look_up(_COLUMNS, table)] for row in ("old", "new"))
     differs = " OR ".join(  # of whole rows, since a long OR would be too deep; only their types tell 1 from 1.0
@@ -193,7 +201,8 @@ def _triggers(editor: Any, table: str) -> dict[str, str]:
     )
     rekeyed = " OR ".join(f"old.{column} IS NOT new.{column} COLLATE BINARY" for column in key)
     updated = f"NOT ({rekeyed})" + f" AND ({differs})" * compares
-    on, aliases = f"ON {quoted(table)}", ", ".join([*key, "rowid", "_rowid_", "oid"])
+    on = f"ON {quoted(table)}"
+    aliases = ", ".join([*key, "rowid", "_rowid_", "oid"])
     kinds = {
         "insert": (f"INSERT {on}", append("insert", "new")),
         "update": (f"UPDATE {on} WHEN {updated}", append("update", "old", "new")),

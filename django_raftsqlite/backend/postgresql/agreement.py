@@ -75,7 +75,8 @@ def check_read(connection: Any, sql: str) -> None:
 
 def check_queued(connection: Any) -> None:
     """Raise OperationalError before a write is queued with the wrong setup. That cannot wait, so the file decides."""
-    node, local = gateway(connection.alias), None
+    node = gateway(connection.alias)
+    local = None
     with suppress(Error, apsw.Error), node.reading() as file:  # the write itself reports the node's troubles
         local = _setup_of(file, node._node.readers)
     _refuse_other(connection, local)

@@ -127,7 +127,8 @@ class Assigning:
     """A stand-in for a field in an UPDATE, through which each new value passes a function like :func:`assigned`."""
 
     def __init__(self, field: Any, assign: Callable[[Any, Any, Any], Any]) -> None:
-        self._field, self._assign = field, assign
+        self._field = field
+        self._assign = assign
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("get_placeholder") and is_array(self._field):

@@ -114,7 +114,8 @@ class Choosing(SQLCompiler):
         return taken == {Shortcut.NARROWING}  # the planner of a search knows enough about one table
 
     def _written(self, write: Callable[[], Sql], allowed: tuple[Shortcut, ...]) -> tuple[Sql, set[Shortcut]]:
-        self._allowed, self._taken = allowed, set()
+        self._allowed = allowed
+        self._taken = set()
         try:
             return write(), self._taken
         finally:
@@ -132,7 +133,9 @@ class _Judge:
     """Compares a query's shortcuts with its plain SQL, which is written only if that is necessary."""
 
     def __init__(self, compiler: Any, reader: SQLiteConnection, write_plain: Callable[[], Sql]) -> None:
-        self._query, self._reader, self._write_plain = compiler.query, reader, write_plain
+        self._query = compiler.query
+        self._reader = reader
+        self._write_plain = write_plain
         self._compiler = compiler
         self._sees_data = compiler.connection._uncommitted_changes() <= _MOST_UNSEEN_ROWS
 
@@ -171,7 +174,8 @@ class _Judge:
         """Return whether the plan differs from the plain one only by a better way into its first table."""
         if not taken <= {Shortcut.INDEX_TERMS, Shortcut.NARROWING}:
             return False
-        new, old = self._loops(quick), self._loops(self._plain)
+        new = self._loops(quick)
+        old = self._loops(self._plain)
         if not (new and old) or new == old:
             return False
         first = old[0][0]

@@ -30,7 +30,8 @@ def literal_sql(connection: Any, query: Any, expression: Any) -> str:
 
 def _limits(field: Any) -> tuple[float, ...]:
     """Return the sizes of a column's type."""
-    found, column = type_of_field(field), column_field(field)
+    found = type_of_field(field)
+    column = column_field(field)
     if found.kind == "numeric" and None not in (column.max_digits, column.decimal_places):
         return column.decimal_places, column.max_digits - column.decimal_places
     # Old migrations may have a max_length such as "50".
@@ -134,12 +135,14 @@ class Conversions:
             self._editor._remake_table(new.model)
             return
         self._pending = self._pending[1:]
-        column, value = self._editor.quote_name(new.column), self._converted(new, old, new)
+        column = self._editor.quote_name(new.column)
+        value = self._converted(new, old, new)
         self._editor.execute(f"UPDATE {self._table(new)} SET {column} = {value} WHERE {column} IS NOT {value}", None)
 
     def _shorten_addresses(self, field: Any) -> None:
         """Spell IPv6 addresses as lookups do. The cast in SQL only checks them."""
-        table, column = self._table(field), self._editor.quote_name(field.column)
+        table = self._table(field)
+        column = self._editor.quote_name(field.column)
         query = f"SELECT rowid, {column} FROM {table} WHERE instr({column}, ':')"
         for rowid, text in () if self._editor.collect_sql else self._editor.look_up(query):
             if (short := clean_ipv6_address(text, max_length=len(text))) != text:

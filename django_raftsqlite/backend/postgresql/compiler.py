@@ -126,7 +126,8 @@ class SQLCompiler(
             order_by = []
         self.is_sorted = bool(order_by)
         if not order_by and (source := source_of_extremes(self)):
-            self.extremes_from, self.where = source, None
+            self.extremes_from = source
+            self.where = None
             self.setup_query(with_col_aliases)
         return extra_select, *self.in_index_order(order_by, group_by)
 
@@ -146,7 +147,8 @@ class SQLCompiler(
             raise NotImplementedError("annotate() + distinct(fields) is not implemented.")
         columns, self.order_of_groups = distinct.numbering_columns(self, order_by)
         self.select = [*self.select, *columns]
-        self.query.distinct, self.query.distinct_fields = False, ()
+        self.query.distinct = False
+        self.query.distinct_fields = ()
         return [], [], []
 
     def get_combinator_sql(self, combinator: str, all: bool) -> Any:

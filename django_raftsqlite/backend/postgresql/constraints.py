@@ -48,7 +48,8 @@ class ColumnsWithEqualNulls(Columns):
 
     def __init__(self, table: str, fields: list[Any], connection: Any) -> None:
         super().__init__(table, [field.column for field in fields], connection.ops.quote_name)
-        self._fields, self._editor = fields, connection.schema_editor()
+        self._fields = fields
+        self._editor = connection.schema_editor()
 
     def __str__(self) -> str:
         return ", ".join(map(self._term, self._fields, map(self.quote_name, self.columns)))
@@ -56,7 +57,8 @@ class ColumnsWithEqualNulls(Columns):
     def _term(self, field: Any, column: str) -> str:
         if not field.null and not field.generated:
             return column
-        term, collation = f"ifnull({column}, {_substitute(field)})", getattr(field, "db_collation", None)
+        term = f"ifnull({column}, {_substitute(field)})"
+        collation = getattr(field, "db_collation", None)
         return f"{term} {self._editor._collate_sql(collation)}" if collation else term
 
 

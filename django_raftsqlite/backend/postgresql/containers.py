@@ -133,12 +133,14 @@ class ContainerOperations:
     def get_db_converters(self, expression: Any) -> list[Any]:
         if type(expression) is Col and type(expression.output_field).__module__ == Field.__module__:  # a scalar
             return super().get_db_converters(expression)  # type: ignore[misc, no-any-return]
-        field, connection = field_of(expression), self.connection
+        field = field_of(expression)
+        connection = self.connection
         if not is_array(field):
             if hasattr(expression, "base_field") and getattr(expression.base_field, "remote_field", None):
                 expression = Value(None, field)  # one element of an array of foreign keys
             return super().get_db_converters(expression)  # type: ignore[misc, no-any-return]
-        base, name = element_field(field), element_type(field, connection, limits=False)
+        base = element_field(field)
+        name = element_type(field, connection, limits=False)
         element = Value(None, base)
         source = _collected(expression)
         found = type_of_field(base) if source is None or is_array(field_of(source)) else type_of(source)

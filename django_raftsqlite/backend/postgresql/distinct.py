@@ -22,7 +22,8 @@ from .translations import Sql
 
 def _keys(compiler: Any) -> list[Any]:
     """Return the expressions that make a group."""
-    query, found = compiler.query, []
+    query = compiler.query
+    found = []
     for name in query.distinct_fields:
         if name in query.annotation_select:
             found.append(sortable(query.annotation_select[name]))
@@ -141,11 +142,14 @@ def first_of_each_group(compiler: Any, as_sql: Callable[..., Sql], *, with_limit
     vars(inner).update(vars(query), explain_info=None)
     if not with_limits:
         inner.clear_limits()
-    compiler.query, compiler.numbers_rows = inner, True
+    compiler.query = inner
+    compiler.numbers_rows = True
     try:
         sql, params = as_sql(with_limits=False, with_col_aliases=True)
     finally:
-        compiler.query, compiler.numbers_rows, compiler.has_extra_select = query, False, False
+        compiler.query = query
+        compiler.numbers_rows = False
+        compiler.has_extra_select = False
         if compiler.select is not None:  # Django reads the columns even if it sends no query
             compiler.select = compiler.select[: compiler.col_count]
     operations = compiler.connection.ops

@@ -67,7 +67,8 @@ def _primary_key_among(columns: list[Any], table: Any) -> list[Any]:
     """Return the columns of a table's primary key if all of them are given, or else none."""
     if not columns or not has_real_key(model := columns[0].target.model, table):
         return []
-    given, fields = {each.target: each for each in columns}, model._meta.pk_fields
+    given = {each.target: each for each in columns}
+    fields = model._meta.pk_fields
     return [given[field] for field in fields] if given.keys() >= set(fields) else []
 
 
@@ -109,7 +110,8 @@ class GroupingByKeys:
     def collapse_group_by(self, expressions: Any, having: Any) -> list[Any]:  # noqa: ARG002 - Django's signature
         """Leave out what a primary key determines. SQLite takes such a value from any row of the group."""
         columns = [column for each in expressions for column in key_columns(each) if is_column(column)]
-        keys, self._single = [], set()
+        keys = []
+        self._single = set()
         for alias, table in self.query.alias_map.items():
             if table.parent_alias in self._single and _joins_one_row(table):
                 self._single.add(alias)

@@ -126,7 +126,8 @@ def _term(node: Any, compiler: Any, *, beneath_or: bool) -> Any:
     ignores_case = type(node) in {lookups.IExact, lookups.IStartsWith} and type(node.rhs) is str
     if not (ignores_case or _is_boolean_test(node)) or not is_column(node.lhs):
         return None
-    name, indexes = node.lhs.target.name, indexes_of(node.lhs.target.model)
+    name = node.lhs.target.name
+    indexes = indexes_of(node.lhs.target.model)
     if beneath_or and name in indexes.in_conditions:
         return None  # the whole disjunction may be the condition of an index
     column, _ = compiler.compile(node.lhs)

@@ -78,7 +78,8 @@ class Obstacles:
 
 def try_schema(schema: Sequence[tuple[str, str, str]]) -> Obstacles:
     """Return what plain SQLite cannot do with a database, given its rows for :data:`SCHEMA`."""
-    found, missing = Obstacles(), set[tuple[str, str]]()
+    found = Obstacles()
+    missing: set[tuple[str, str]] = set()
     with closing(_connect()) as complete, closing(_connect()) as plain:
         for kind, name, sql in schema:
             if (error := _supplying(complete, sql, missing)) and not error.endswith("already exists"):
@@ -133,7 +134,8 @@ def _error(connection: sqlite3.Connection, sql: str) -> str | None:
 def _supplying(connection: sqlite3.Connection, sql: str, missing: set[tuple[str, str]]) -> str | None:
     """Run a statement with placeholders for what it lacks, and add those to ``missing``. Return any other error."""
     while (error := _error(connection, sql)) and (match := _MISSING.search(error)):
-        kind, name = match[1], folded(match[2])
+        kind = match[1]
+        name = folded(match[2])
         if (kind, name) in missing:
             break
         missing.add((kind, name))

@@ -36,7 +36,8 @@ class Trial:
     """A SELECT, to be tried on a reader."""
 
     def __init__(self, reader: SQLiteConnection, select: Sql) -> None:
-        self._reader, self._params = reader, select[1]
+        self._reader = reader
+        self._params = select[1]
         sql = select[0].removeprefix("EXPLAIN QUERY PLAN ")
         self._sql = re.sub("%[%s]", lambda found: "?" if found[0] == "%s" else "%", sql)
 
@@ -101,7 +102,8 @@ class Trial:
         return self._plan_of(self._sql)
 
     def _plan_of(self, sql: str) -> list[str]:
-        lines, subqueries = [], set()
+        lines = []
+        subqueries = set()
         rows = self._run(f"EXPLAIN QUERY PLAN {sql}", list)
         for number, parent, _, line in rows if isinstance(rows, list) else ():
             if parent in subqueries or " SUBQUERY " in line:
@@ -121,7 +123,9 @@ class Probe:
     """A trial of a compiler's tables with only the given conditions."""
 
     def __init__(self, compiler: Any, reader: SQLiteConnection, conditions: list[Any]) -> None:
-        self._compiler, self._reader, self._conditions = compiler, reader, conditions
+        self._compiler = compiler
+        self._reader = reader
+        self._conditions = conditions
 
     def finds_at_most(self, rows: int) -> bool:
         """Return whether ordinary indexes quickly reduce the tables to so few rows."""

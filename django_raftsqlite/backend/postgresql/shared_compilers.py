@@ -181,7 +181,8 @@ def _reading_old_rows(sql: str) -> str:
     """
     if not has_keyword(sql, "SELECT"):
         return sql
-    depth, end = 0, len(sql)
+    depth = 0
+    end = len(sql)
     for found in re.finditer(r"[()]| WHERE | RETURNING ", masked(sql)):
         depth += {"(": 1, ")": -1}.get(found[0], 0)
         if depth == 0 and len(found[0]) > 1:

@@ -69,10 +69,14 @@ class Values:
     """
 
     def __init__(self, connection: Any, field: Any, former: str) -> None:
-        self._connection, self._editor, self._former = connection, connection.schema_editor(), former
-        self.field, self._target = field, column_field(field)
+        self._connection = connection
+        self._editor = connection.schema_editor()
+        self._former = former
+        self.field = field
+        self._target = column_field(field)
         self._kind = "array" if is_array(field) else type_of_field(field).kind
-        self._table, self._column = quoted(strip_quotes(field.model._meta.db_table)), quoted(field.column)
+        self._table = quoted(strip_quotes(field.model._meta.db_table))
+        self._column = quoted(field.column)
         self._is_on = connection.compatibility == "postgresql"
         self.rewritten = 0
         self.faults: list[str] = []
@@ -119,19 +123,22 @@ class Values:
 
     def _is_doubtful(self) -> str:
         """Return a condition that spares Python the many values which plainly have their stored form."""
-        column, (_, places, bits) = self._column, type_of_field(self.field)
+        column = self._column
+        (_, places, bits) = type_of_field(self.field)
         if self._kind in {"text", "other"}:
             return f"instr({column}, char(0)) OR length({column}) > {self._target.max_length or 'NULL'}"
         if self._kind in {"integer", "duration"}:
             return f"typeof({column}) <> 'integer' OR {column} NOT {within(bits or 64)}"
         if self._kind == "numeric" and places is not None and places <= decimals.STORED_DIGITS:
-            scaled, digits = f"round({column} * 1e{places})", min(self._target.max_digits, decimals.STORED_DIGITS)
+            scaled = f"round({column} * 1e{places})"
+            digits = min(self._target.max_digits, decimals.STORED_DIGITS)
             return f"{column} <> {scaled} / 1e{places} OR abs({scaled}) >= 1e{digits}"
         return "true"
 
     def _batches(self, condition: str) -> Iterator[list[Any]]:
         """Yield lists of rows, each with its place in the table, its name in messages, and its value."""
-        place, slots = ", ".join(self._place), ", ".join("?" * len(self._place))
+        place = ", ".join(self._place)
+        slots = ", ".join("?" * len(self._place))
         # The plus sign keeps the driver from converting a value.
         selected = ", ".join([key_sql(self.field.model), *(f"+{each}" for each in (self._column, *self._place))])
         after = "true"
@@ -142,7 +149,8 @@ class Values:
             *last,
         ):
             yield [(own, key, value) for key, value, *own in rows]
-            after, last = f"({place}) > ({slots})", rows[-1][2:]
+            after = f"({place}) > ({slots})"
+            last = rows[-1][2:]
 
     @cached_property
     def _place(self) -> list[str]:
@@ -212,7 +220,8 @@ class Values:
 
     def _write(self, changes: list[Any]) -> None:
         """Replace the values that nobody has changed meanwhile. Only the triggers of virtual tables fire."""
-        editor, table = self._editor, self.field.model._meta.db_table
+        editor = self._editor
+        table = self.field.model._meta.db_table
         virtual = {name for (name,) in editor.look_up(_VIRTUAL_TABLES)}
         parts = [part for part in read_table(editor, table).parts if not part.is_ours]
         triggers = [part for part in parts if (part.kind, part.table) == ("trigger", folded(table))]

@@ -205,8 +205,11 @@ class Table:
     """
 
     def __init__(self, connection: Any, model: Any) -> None:
-        meta, editor = model._meta, connection.schema_editor(collect_sql=True)
-        self.connection, self.model, self._name = connection, model, quoted(meta.db_table)
+        meta = model._meta
+        editor = connection.schema_editor(collect_sql=True)
+        self.connection = connection
+        self.model = model
+        self._name = quoted(meta.db_table)
         query = "SELECT type, name, sql FROM sqlite_schema WHERE tbl_name = ? COLLATE NOCASE AND sql NOT NULL"
         stored = look_up(connection, query, meta.db_table)
         self._others = {name: sql for kind, name, sql in stored if kind != "table"}
@@ -249,7 +252,8 @@ class Table:
 
         A check that reads a ``changing`` column is left out, since it may hold once the values are rewritten.
         """
-        key, label = key_sql(self.model), self.model._meta.label
+        key = key_sql(self.model)
+        label = self.model._meta.label
         queries = {
             name: f"SELECT {key} FROM {self._name} WHERE NOT ({condition})"
             for name, condition in self._checks.items()

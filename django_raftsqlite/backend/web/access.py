@@ -22,7 +22,8 @@ from django.utils.module_loading import import_string
 VIEW = "django_raftsqlite.view_raft"
 CHANGE = "django_raftsqlite.change_raft"
 
-APP, MODEL = "django_raftsqlite", "raft"
+APP = "django_raftsqlite"
+MODEL = "raft"
 PERMISSIONS = (("view_raft", "Can view the Raft group"), ("change_raft", "Can act on the Raft group"))
 TOKEN_MINIMUM = 16
 """Characters. A shorter token opens nothing."""

@@ -86,7 +86,8 @@ class Opening:
             if self._cancelled.is_set():
                 return
             self._opens = True
-        left, pause = awaited_nodes(), DELAY_SECONDS
+        left = awaited_nodes()
+        pause = DELAY_SECONDS
         while not self._cancelled.is_set():
             left = [node for node in left if not _is_open(node)]
             if not left:

@@ -66,7 +66,8 @@ def run_due_drills(context: Context) -> None:
 @backup_errors()
 def _drill_if_due(context: Context) -> None:
     """Run the drill if it is due. The machines take turns under a lock, and a mark in the storage records a run."""
-    owner, place = owner_for(context), source(context)[0]
+    owner = owner_for(context)
+    place = source(context)[0]
     folder = f"drills/{owner.database}"
     if owner.empty or not _is_due(place, folder):
         return
@@ -80,7 +81,8 @@ def _drill_if_due(context: Context) -> None:
 
 
 def _is_due(place: Place, folder: str) -> bool:
-    now, marks = datetime.now(UTC), place.names(folder)
+    now = datetime.now(UTC)
+    marks = place.names(folder)
     return not any(
         mark.endswith(outcome) and f"{now - pause:{STAMP}}" < mark < f"{now + pause:{STAMP}}"
         for mark in marks
@@ -118,7 +120,8 @@ def _drill(context: Context, max_age: timedelta) -> Passed:
 
 def _note(context: Context, outcome: str) -> None:
     """Note the time of a drill for the status and the metrics, if this machine has a node."""
-    folder, mode = context.config.folder, context.config.mode
+    folder = context.config.folder
+    mode = context.config.mode
     try:
         if folder.is_dir():
             files.put(drill_note(folder, outcome), repr(time.time()), durable=False, mode=mode, shared=True)

@@ -64,14 +64,16 @@ def take_due_backups(context: Context, at: time, keep: int) -> bool:
     """
     begin, end = period(at, datetime.now(UTC))
     since = dict.fromkeys(aliases(), begin)
-    complete, problems = True, []
+    complete = True
+    problems = []
     for alias in archived_aliases():
         try:
             manifest = _take_if_due(Context(context.command, alias, context.options), since[alias], end, keep)
         except (CommandError, Error) as error:
             problems.append(f"{alias} has no nightly backup: {error}")
             if not isinstance(error.__cause__, BackupFailed):  # which was sent already
-                node, place = configuration_of(alias).node.address, "the archive's storage"
+                node = configuration_of(alias).node.address
+                place = "the archive's storage"
                 send_backup_finished(alias, node=node, place=place, manifest=None, seconds=0.0, error=error)
             continue
         if manifest is None:
@@ -86,7 +88,8 @@ def take_due_backups(context: Context, at: time, keep: int) -> bool:
 @backup_errors()
 def _take_if_due(context: Context, since: datetime, until: datetime, keep: int) -> Manifest | None:
     """Return the period's backup, whichever machine took it, or None if the database is empty."""
-    alias, config = context.alias, context.config
+    alias = context.alias
+    config = context.config
     assert config.archive is not None
     place = config.archive.open()
     with lock(LOCK, wait=LOCK_WAIT_SECONDS, using=alias) as held:

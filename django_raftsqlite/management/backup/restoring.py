@@ -49,7 +49,8 @@ def restore(context: Context, target: Target | None) -> None:
     _check_alias_of_backup(context, found[0])
     steps = [Step(found[0], target)] if names_place(context) else _plan(context, found, target)
     with ExitStack() as stack:
-        replacements, reached = [], {}
+        replacements = []
+        reached = {}
         # The site's own database comes last: the site serves from then on, and an upload would make the
         # cluster of its files count as in use.
         for states, moment in reversed(steps):
@@ -182,9 +183,11 @@ def continue_ids(states: States, state: State, ready: Ready) -> None:
 
     Raises the errors of the node, the disk and SQLite.
     """
-    cluster, status = states.cluster, open_node(ready.config).status()
+    cluster = states.cluster
+    status = open_node(ready.config).status()
     with closing(open_for_inspection(ready.path)) as file, closing(open_for_inspection(ready.config.name)) as live:
-        restored, highest = read_counters(file), read_counters(live)
+        restored = read_counters(file)
+        highest = read_counters(live)
 
     def note(connection: apsw.Connection) -> None:
         highest.update(
@@ -193,10 +196,12 @@ def continue_ids(states: States, state: State, ready: Ready) -> None:
 
     # The cluster forgets a counter with its table, and in a flush, a load or a recovery. The archive does not.
     is_own = states.is_own(state.base)
-    is_known, until = is_own and all(highest.get(name, 0) >= last for name, last in restored.items()), state.moment
+    is_known = is_own and all(highest.get(name, 0) >= last for name, last in restored.items())
+    until = state.moment
     if restored and not (is_known and state.base.lineage == status["lineage"]):
         with suppress(CommandError, RestoreFailed), restore_errors():
-            until, is_known = states.replay_rest(state, ready.path.parent, note), is_own
+            until = states.replay_rest(state, ready.path.parent, note)
+            is_known = is_own
     keep_counters(ready.path, highest)
     if restored and not is_known:
         since = f"after {written(until)} are not all known"

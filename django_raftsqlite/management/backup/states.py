@@ -177,7 +177,8 @@ class States:
 
         ``path`` is a directory for scratch files. Raises what :meth:`fetcher` and its function do.
         """
-        kept, newest = self._kept(), self.newest()
+        kept = self._kept()
+        newest = self.newest()
         if kept is None or newest.archive is None:
             raise UnreachableTarget("there is no archive")
         self._wait_for_archive(kept, NEWEST)
@@ -193,7 +194,8 @@ class States:
         raise UnreachableTarget("the archive has a gap")
 
     def _kept(self) -> Kept | None:
-        archive, owner = archive_beside(self.cluster, self.place), self.owner
+        archive = archive_beside(self.cluster, self.place)
+        owner = self.owner
         if archive is None:
             return None
         named = self.name is not None or bool(self.picked)
@@ -214,7 +216,8 @@ class States:
         status = hosted_status(config) if self.for_file else open_node(config).status()  # a file starts no node
         if status is None:
             return False
-        log, wanted = kept.log_of(kept.current), status["commit_index"]
+        log = kept.log_of(kept.current)
+        wanted = status["commit_index"]
 
         def enough(end: End) -> bool:
             return end.last >= wanted or target.is_within(end)
@@ -263,7 +266,8 @@ class States:
 
     def _replay(self, kept: Kept, target: Target, path: Path, *, current: bool) -> State:
         warn = self._warn if self.for_file else None
-        progress, on_damage = progress_for(self.cluster), self.cluster.warn
+        progress = progress_for(self.cluster)
+        on_damage = self.cluster.warn
         try:
             reached = replay(self.cluster.config, kept, target, path, progress, warn=warn, on_damage=on_damage)
         except UnreachableTarget as error:

@@ -64,7 +64,8 @@ def restore_names(context: Context, storage: GroupStorage, moment: datetime) -> 
 
 def check_names(context: Context, storage: GroupStorage, moment: datetime) -> None:
     """Name the files that the rows of ``moment`` refer to, and that are gone. Raises the exceptions of django.db."""
-    files, history = storage.database, History(storage.store, moment.timestamp())
+    files = storage.database
+    history = History(storage.store, moment.timestamp())
     names = {*names_in_rows(files, site_of(files))}
     lost = {name for name in names if (holder := history.holder(name)) and holder.deleted != inf}
     if lost:  # a file may be overwritten without a write to its row, so only the user knows which one is right

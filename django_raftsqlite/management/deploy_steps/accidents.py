@@ -23,11 +23,14 @@ class Accidents:
     """The checks of a staged release. Each raises Failure, unless ``state["flags"]`` has the flag that it names."""
 
     def __init__(self, release: Release, state: State, user: str) -> None:
-        self._release, self._state, self._user = release, state, user
+        self._release = release
+        self._state = state
+        self._user = user
 
     def check_secrets(self) -> None:
         """Refuse to drop a variable, and to bring back a value, key or certificate that a deploy has replaced."""
-        old, new = self._state["secrets"], self._release.secrets()
+        old = self._state["secrets"]
+        new = self._release.secrets()
         harm = [f"drop {name}" for name in old if name not in new and not name.endswith((".pem", ".key"))]
         harm += [f"bring back an earlier {name}" for name in new if new[name] in self._state.get("retired", ())]
         harm += ["drop a key that earlier backups need"] * self._release.drops_backup_key()
@@ -58,7 +61,8 @@ class Accidents:
 
     def check_ignored_files(self) -> None:
         """Refuse to add, change or delete a Python file that git ignores, such as local_settings.py."""
-        staged, installed = STAGE / "project", self._release.project
+        staged = STAGE / "project"
+        installed = self._release.project
         names = [
             *self.ignored_files(),
             *(name for name in self._state.get("ignored", ()) if not (staged / name).exists()),
@@ -71,7 +75,8 @@ class Accidents:
 
     def check_unit(self) -> None:
         """Refuse a new line of the unit that systemd would skip, or whose comment would become part of its value."""
-        unit, installed = self._release.staged_unit, lines_of(text_of(self._release.unit))
+        unit = self._release.staged_unit
+        installed = lines_of(text_of(self._release.unit))
         text = text_of(unit)
         unit.write_text(text, "utf-8", "surrogateescape")
         said = execute("systemd-analyze", "verify", unit)[2] if shutil.which("systemd-analyze") else ""

@@ -52,7 +52,8 @@ class Machine:
     """
 
     def __init__(self, host: str, run_id: str) -> None:
-        self._run_id, self._say = run_id, partial(say, host)
+        self._run_id = run_id
+        self._say = partial(say, host)
         try:
             self._plan = json.loads(text_of(STAGE / "own" / "machine.json"))
         except json.JSONDecodeError as error:
@@ -61,7 +62,9 @@ class Machine:
         self._files = Files(Path("/srv", name), name)
         self._state = self._files.state
         release = self._release = Release(self._plan, self._state)
-        self._project, self._unit, self._manage = release.project, release.unit, release.manage
+        self._project = release.project
+        self._unit = release.unit
+        self._manage = release.manage
         self._venv = self._project / "venv"
         self._accidents = Accidents(release, self._state, name)
         self._service = Service(self._plan, self._manage, release.certificate)
@@ -79,7 +82,8 @@ class Machine:
         self._accidents.check_unit()
         self._accidents.check_ignored_files()
         venv, new = self._build_venv()
-        old, works = new, self._unit.exists()
+        old = new
+        works = self._unit.exists()
         try:
             old = self._versions(self._venv) if works and self._venv.resolve() != venv else new
         except (Failure, OSError):
@@ -164,14 +168,17 @@ class Machine:
 
     def commit(self, number: str, finished: str) -> None:
         """Close the journal, now that all machines work. A higher ``number`` stops those that missed the deploy."""
-        state, marker = self._state, self._release.marker
+        state = self._state
+        marker = self._release.marker
         state |= {"number": int(number), "finished": finished}
         has_founded = bool(state.get("founder")) and self._service.is_active()
         if has_founded:
             state["founder"] = False  # from now on, an empty disk joins
-        previous, wanted = state["undo"].get(str(self._venv)), self._release.wanted()
+        previous = state["undo"].get(str(self._venv))
+        wanted = self._release.wanted()
         self._files.apply({path: wanted[path] for path in (marker, *[self._release.environment] * has_founded)})
-        old, new = {*state["secrets"].values()}, {*self._release.secrets().values()}
+        old = {*state["secrets"].values()}
+        new = {*self._release.secrets().values()}
         state["retired"] = sorted({*state.get("retired", ()), *old} - new)
         state |= {"variables": self._release.owners_variables(), "ignored": self._accidents.ignored_files()}
         state |= {"settings": state["new_settings"], "kept": state["keep"]}
@@ -301,7 +308,8 @@ class Machine:
             run("useradd", "--uid=10001", "--user-group", f"--home-dir={self._project}", shell, self._name)
 
     def _create_folders(self, *, first: bool) -> None:
-        name, archive = self._name, self._plan["archive"]
+        name = self._name
+        archive = self._plan["archive"]
         if archive is not None and not first and not Path(archive).is_dir():
             raise Failure(
                 f"{archive} is missing. Mount the directory for backups that all machines share. If it is new, "
@@ -343,7 +351,8 @@ class Machine:
             raise SystemExit(1) from error
 
     def _roll_back(self) -> None:
-        undo, disturbed = self._state["undo"], self._state["disturbed"]
+        undo = self._state["undo"]
+        disturbed = self._state["disturbed"]
         if disturbed and self._files.is_new(self._unit):
             return  # there is no previous release, and the cluster may already count on this node
         if not disturbed and self._service.is_active() and any(self._project in Path(each).parents for each in undo):

@@ -16,7 +16,10 @@ class Service:
     """The service that ``plan``, the content of ``machine.json``, describes. ``manage`` runs its ``manage.py``."""
 
     def __init__(self, plan: dict[str, Any], manage: Path, certificate: Path) -> None:
-        self._plan, self._name, self._manage, self._certificate = plan, plan["name"], manage, certificate
+        self._plan = plan
+        self._name = plan["name"]
+        self._manage = manage
+        self._certificate = certificate
 
     def is_active(self) -> bool:
         """Return whether the service runs."""

@@ -139,7 +139,8 @@ def _load_authority(folder: Path) -> _Authority:
     from cryptography.hazmat.primitives import serialization  # noqa: PLC0415
     from cryptography.hazmat.primitives.asymmetric import ec  # noqa: PLC0415
 
-    path, key_path = folder / "authority.pem", folder / "authority.key"
+    path = folder / "authority.pem"
+    key_path = folder / "authority.key"
     for each in (path, key_path):
         if not each.is_file():
             raise CommandError(f"there is no {each}: create a CA with raft cert init, or name its --dir")

@@ -204,7 +204,8 @@ class Plan:
 
     def _routes(self, taken: Sequence[str]) -> Iterator[str]:
         """Yield HAProxy's rules that choose this site by its domains, except for the names that are ``taken``."""
-        acl, host = f"is_{self.label}", "req.hdr(host),field(1,:),lower"
+        acl = f"is_{self.label}"
+        host = "req.hdr(host),field(1,:),lower"
         for domain in self.domains:
             yield f"acl {acl} {host} -m str {domain.removeprefix('.')}"
             if domain.startswith("."):

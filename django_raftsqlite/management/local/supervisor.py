@@ -62,7 +62,8 @@ class Supervisor:
         self._restart = restart
         self._afterwards = deque(afterwards)
         self._done = done
-        self._probe, self._poll = probe, poll
+        self._probe = probe
+        self._poll = poll
         self._reports: dict[str, Report | None] = dict.fromkeys(self._programs)  # the probing thread sets the values
         self._over = threading.Event()
         self._children = Children(show, announce)
@@ -184,7 +185,8 @@ class Supervisor:
         self._children.start_afresh(self._programs[name])
 
         def is_back() -> bool:
-            child, report = running.get(name), self._reports[name]
+            child = running.get(name)
+            report = self._reports[name]
             if child is None or report is None or report.asked <= child.started:
                 return False
             return report.serving and report.leader is not None and report.applied_index >= target

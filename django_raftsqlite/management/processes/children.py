@@ -28,7 +28,8 @@ class Children:
         self.leaving: list[Child] = []
         self.unstartable: dict[str, str] = {}
         """Why the last start of a program has failed, by the program's name."""
-        self._show, self._announce = show, announce
+        self._show = show
+        self._announce = announce
         self._delay: dict[str, float] = {}
         self._due: dict[str, tuple[float, Program]] = {}
         self._selector = selectors.DefaultSelector()

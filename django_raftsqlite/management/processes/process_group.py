@@ -74,7 +74,8 @@ def _listeners(group: int) -> tuple[list[socket.socket], bool]:
     for table in ("tcp", "tcp6"):
         with suppress(OSError), (PROC / "net" / table).open() as rows:
             listening |= {f"socket:[{row[9]}]" for row in map(str.split, rows) if row[3] == TCP_LISTEN}
-    held, copies = set(), []
+    held = set()
+    copies = []
     for pid in members(group):
         with suppress(OSError):  # the process has just ended
             for descriptor in (PROC / str(pid) / "fd").iterdir():

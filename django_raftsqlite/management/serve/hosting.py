@@ -26,7 +26,8 @@ POLL_SECONDS = 1.0
 REMOVED = 3
 """Exit status of a node that was removed from its cluster: restarting it will not help."""
 
-FIRST_PAUSE, LONGEST_PAUSE = 1.0, 60.0
+FIRST_PAUSE = 1.0
+LONGEST_PAUSE = 60.0
 """Seconds before a follower's node is opened again. The pause doubles with each failure."""
 
 

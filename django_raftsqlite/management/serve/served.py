@@ -123,10 +123,15 @@ class Services:
         reloaded: Callable[[Outcome], None],
         obstacle: Callable[[], str | None],
     ) -> None:
-        self._obstacle, self._paused = obstacle, False
+        self._obstacle = obstacle
+        self._paused = False
         self._why_stopped: str | None = "they have not been started"
-        self._lasting, self._check, self._backup, self._grace = lasting, check, backup, grace
-        self._announce, self._reloaded = announce, reloaded
+        self._lasting = lasting
+        self._check = check
+        self._backup = backup
+        self._grace = grace
+        self._announce = announce
+        self._reloaded = reloaded
         self._children = Children(lambda _name, _line: None, announce)
         self._deadlines: dict[Child, float] = {}
         self._deaths: dict[str, tuple[int, str]] = {}
@@ -237,7 +242,8 @@ class Services:
                 self._deadlines[child] = float("inf")
 
     def _on_death(self, child: ServiceChild, status: int) -> None:
-        name, reload = child.program.name, self._reload
+        name = child.program.name
+        reload = self._reload
         self._children.restart_later(child, status)
         if reload is not None and reload.stopped is not None:
             if name == WEB and child.started <= reload.old_web_seen:
@@ -316,7 +322,8 @@ class Services:
 
     def _on_backup_ended(self, status: int) -> None:
         if status == 0:
-            self._backup_due, self._backup_pause = self._backup_after, FIRST_ATTEMPT_SECONDS
+            self._backup_due = self._backup_after
+            self._backup_pause = FIRST_ATTEMPT_SECONDS
         else:
             self._backup_due = min(time.time() + self._backup_pause, self._backup_after)
             self._backup_pause = min(2 * self._backup_pause, MAX_RETRY_SECONDS)

@@ -58,8 +58,10 @@ def _place(context: Context) -> Place:
 
 def _described(context: Context) -> list[dict[str, Any]]:
     """Describe each file. A series of segments is listed only if its key is missing, under its first one's name."""
-    place, owner = _place(context), owner_for(context)
-    found, lost = find_backups(place), unopened(place, context.config.backup_key, owner)
+    place = _place(context)
+    owner = owner_for(context)
+    found = find_backups(place)
+    lost = unopened(place, context.config.backup_key, owner)
     found += [Found(name, None) for name in sorted(lost.keys() - {each.name for each in found})]
     return [
         {
@@ -76,7 +78,8 @@ def _described(context: Context) -> list[dict[str, Any]]:
 @backup_errors()
 def _list(context: Context) -> None:
     place = _place(context)
-    found, owner = find_backups(place), owner_for(context)
+    found = find_backups(place)
+    owner = owner_for(context)
     if not names_place(context):
         context.write(f"{context.alias}, in {place}:")
     rows = [["backup", "taken", "log index", "size", "database", "node", "of"]]

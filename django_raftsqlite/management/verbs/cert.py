@@ -37,7 +37,8 @@ def run(context: Context) -> None:
     """Create the files. This reads no settings, since those may name files that do not exist yet."""
     options = context.options
     require_cryptography()
-    folder, days = Path(options["dir"]), options["days"]
+    folder = Path(options["dir"])
+    days = options["days"]
     if not 1 <= days <= AUTHORITY_DAYS * 10:
         raise CommandError(f"--days {days} must be from 1 to {AUTHORITY_DAYS * 10}")
     with command_errors(OSError):

@@ -57,7 +57,8 @@ def add(verbs: Verbs) -> None:
 @backup_errors()
 def run(context: Context) -> None:
     """Replace the target's rows in one step, after they were compared with one snapshot of the source."""
-    source, target = context.of(context.options["source"]), context.of(context.options["target"])
+    source = context.of(context.options["source"])
+    target = context.of(context.options["target"])
     old, new = _connections(source.alias, target.alias)
     try:
         with _opened(source) as old_engine, _opened(target) as new_engine:
@@ -125,7 +126,8 @@ def _check_migrations(source: Context, target: Context) -> None:
 @contextmanager
 def _own_connection(alias: str) -> Iterator[Any]:
     """Give the alias a new connection until the block ends. It is in autocommit mode, and not from a pool."""
-    usual, own = connections[alias], connections.create_connection(alias)
+    usual = connections[alias]
+    own = connections.create_connection(alias)
     if not usual.in_atomic_block and not usual.settings_dict["AUTOCOMMIT"]:
         usual.close()  # its open transaction may hold locks
     options = {name: value for name, value in usual.settings_dict["OPTIONS"].items() if name != "pool"}

@@ -49,7 +49,9 @@ def run(context: Context) -> None:
     from ...http.users import Users, UsersFault  # noqa: PLC0415
     from ...http.wsgi import make_server  # noqa: PLC0415
 
-    alias, config, options = context.alias, context.config, context.options
+    alias = context.alias
+    config = context.config
+    options = context.options
     host, port = _address(options["bind"])
     given = None if options["advertise"] is None else _url(options["advertise"])
     backups = None if options["allow_load"] is None else Path(options["allow_load"]).absolute()

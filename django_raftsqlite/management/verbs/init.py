@@ -148,7 +148,8 @@ def _beside(context: Context, folder: SiteFolder) -> tuple[str, ...]:
 
 def _encrypts(folder: SiteFolder, plan: Plan, *, asked: bool | None) -> bool:
     """Return whether the machines get the folder's key. A site that has plain backups changes only on request."""
-    before, own = folder.plan, _own_archive()
+    before = folder.plan
+    own = _own_archive()
     if not (plan.archive or own):
         if asked:
             raise CommandError("--encrypt needs backups: add --archive and a key of STORAGES")
@@ -275,7 +276,8 @@ def _warnings(plan: Plan) -> Iterator[str]:
 
 def _next_commands(folder: Path, before: Plan | None, plan: Plan) -> Iterator[str]:
     known: Sequence[str] = () if before is None else before.hosts
-    new, gone = [host for host in plan.hosts if host not in known], [host for host in known if host not in plan.hosts]
+    new = [host for host in plan.hosts if host not in known]
+    gone = [host for host in known if host not in plan.hosts]
     member = next((host for host in plan.hosts if host in known), None)
     if not Path("requirements.txt").exists():
         yield "pip freeze > requirements.txt"

@@ -66,7 +66,9 @@ def _parse(parse: Any, words: list[str], namespace: Namespace | None = None) -> 
 
 def make_runner(context: Context, *, verbose: bool) -> CommandRunner:
     """Return the runner for the command. Raises CommandError for bad arguments, and where this is not Linux."""
-    config, name, lease = context.config, context.options["name"], context.options["lease"]
+    config = context.config
+    name = context.options["name"]
+    lease = context.options["lease"]
     if sys.platform != "linux":
         raise CommandError("`raft only` and `raft once` need Linux: on this system, run the command without them")
     if not 1 <= len(name) <= MAX_NAME_LENGTH or not name.isprintable():

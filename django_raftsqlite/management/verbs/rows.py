@@ -64,7 +64,8 @@ def run(context: Context) -> None:
         keys = [model._meta.pk.to_python(key) for key in context.options["keys"]]
     except (LookupError, ValueError, ValidationError) as error:
         raise CommandError(f"name a model and its primary keys, such as shop.Order 4711: {error}") from error
-    cluster, time = context.of(context.options["database"] or router.db_for_write(model)), context.options["to"]
+    cluster = context.of(context.options["database"] or router.db_for_write(model))
+    time = context.options["to"]
     if cluster.config.archive is None:
         raise CommandError(f'OPTIONS["archive"] is not set for {cluster.alias}, so it has no past states')
     catch_up(cluster.config, cluster.config.timeout)
@@ -125,7 +126,8 @@ def _refuse(cluster: Context, problem: str, names: Sequence[str]) -> None:
 def _may_repeat_ids(states: States, state: State, path: Path) -> bool:
     """Return whether the cluster may have given an id to another row since the past state in ``path``."""
     with gateway(states.cluster.alias).reading() as reader, closing(open_for_inspection(path)) as past:
-        is_foreign, live = state.base.archive not in (states.owner.archive, *states.owner.left), read_counters(reader)
+        is_foreign = state.base.archive not in (states.owner.archive, *states.owner.left)
+        live = read_counters(reader)
         was_reset = any(live.get(table, 0) < last for table, last in read_counters(past).items())
         return is_foreign or was_reset or load_number(reader, LAST_LOAD) > state.index
 
@@ -144,7 +146,8 @@ def _show(cluster: Context, lost: LostRows, others: list[str]) -> None:
             f"nothing was changed: {', '.join(map(str, lost.changed))} still exists, with other values. Add "
             "--overwrite to replace them"
         )
-    needed, warn = {*lost.needed}, cluster.warn
+    needed = {*lost.needed}
+    warn = cluster.warn
     for say, title, lines in (
         (cluster.inform, "Rows to bring back", _listed(row for row in lost.missing if row not in needed)),
         (warn, "Rows to bring back only because others need them", _listed(lost.needed)),
@@ -164,7 +167,8 @@ def _show(cluster: Context, lost: LostRows, others: list[str]) -> None:
 
 
 def _write(cluster: Context, lost: LostRows, time: datetime, added: Mapping[tuple[str, str], Any]) -> None:
-    rows, alias = [*lost.missing, *lost.changed], cluster.alias
+    rows = [*lost.missing, *lost.changed]
+    alias = cluster.alias
     _bring_files(cluster, rows, time)
     with serializable(connections[alias]), transaction.atomic(using=alias):
         for row, key in lost.cleared:
@@ -199,10 +203,12 @@ def _bring_files(cluster: Context, rows: Sequence[Row], time: datetime) -> None:
         for field, storage in file_fields(row.model):
             if not row.values.get(field.column):
                 continue
-            name, store = clean_name(row.values[field.column]), storage.store
+            name = clean_name(row.values[field.column])
+            store = storage.store
             if storage.database not in histories:
                 histories[storage.database] = History(store, time.timestamp())
-            holder, present = histories[storage.database].holder(name), store.find(name)
+            holder = histories[storage.database].holder(name)
+            present = store.find(name)
             if holder is None:
                 cluster.warn(f"the file {name!r} of {row} is gone, so its {field.name} is empty")
                 row.values[field.column] = ""

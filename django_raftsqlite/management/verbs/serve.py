@@ -241,7 +241,8 @@ def _environment(options: Mapping[str, Any]) -> dict[str, str]:
 
 
 def _lasting(options: Mapping[str, Any], environment: Mapping[str, str]) -> list[Service]:
-    command, workers = options["command"], options["workers"]
+    command = options["command"]
+    workers = options["workers"]
     if not 0 <= workers <= MOST_WORKERS:
         raise CommandError(f"--workers must be from 0 to {MOST_WORKERS}")
     if not 0 < options["grace"] < math.inf:

@@ -23,7 +23,8 @@ def add(verbs: Verbs) -> None:
 
 def run(context: Context) -> None:
     """Take the lock from the holder that the status names, and never from a later one."""
-    config, name = context.config, context.options["name"]
+    config = context.config
+    name = context.options["name"]
     found = next((each for each in context.status()["locks"] if each["name"] == name and each["holder"]), None)
     if found is None or found["owner"] is None:
         raise CommandError(f"nobody has the lock {name!r}")

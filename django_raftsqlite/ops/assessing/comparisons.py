@@ -89,13 +89,21 @@ def _comparison(node: ast.AST, source: Source) -> Comparison | None:
     operands: list[ast.AST]
     match node:
         case ast.Compare(left, [ast.Eq() | ast.NotEq() | ast.In() | ast.NotIn()], [right]):
-            place, operands, chooses = node, [left, right], False
+            place = node
+            operands = [left, right]
+            chooses = False
         case ast.Call(ast.Attribute(text, name), arguments) if name in _TESTS:
-            place, operands, chooses = node, [text, *arguments], False
+            place = node
+            operands = [text, *arguments]
+            chooses = False
         case ast.Subscript(table, key) | ast.Call(ast.Attribute(table, "get"), [key, *_]) if _subject(key, source):
-            place, operands, chooses = node, [table, key], True
+            place = node
+            operands = [table, key]
+            chooses = True
         case ast.Match(value, cases):
-            place, operands, chooses = value, [value, *(each.pattern for each in cases)], True
+            place = value
+            operands = [value, *(each.pattern for each in cases)]
+            chooses = True
         case _:
             return None
     subjects = {each: _subject(each, source) for each in operands}

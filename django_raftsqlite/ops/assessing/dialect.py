@@ -253,7 +253,8 @@ class Dialect:
         error = self._error(sql)
         if error is None:
             return None, False
-        message, is_whole = str(error), shape is Shape.STATEMENTS and HOLE not in sql
+        message = str(error)
+        is_whole = shape is Shape.STATEMENTS and HOLE not in sql
         if _SYNTAX.search(message):
             offset = getattr(error, "error_offset", -1)
             known = sql.encode()[: offset + len(HOLE)].decode(errors="ignore")
@@ -291,7 +292,8 @@ class Dialect:
             for column in names & self._fields[table].keys():
                 field = self._fields[table][column]
                 kinds[column].add("__null__" * field.null + _KINDS.get(field.get_internal_type(), ""))
-        parts, end = [], 0
+        parts = []
+        end = 0
         for start, token in sql_text.located_tokens(sql):
             kind = kinds.get(token.name.lower(), set())
             is_call = sql.startswith("(", start + len(token.text))

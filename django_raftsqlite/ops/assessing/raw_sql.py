@@ -173,7 +173,8 @@ def _text(node: ast.AST) -> str | None:
 
 def _own_expressions(source: Source) -> tuple[set[str], list[ast.ClassDef]]:
     """Return the names of all classes of expressions, and the classes among them that a file defines."""
-    names, own = {each.__name__ for each in expression_classes()}, []
+    names = {each.__name__ for each in expression_classes()}
+    own = []
     for node in source.nodes:
         if isinstance(node, ast.ClassDef) and not names.isdisjoint(map(last_name, node.bases)):
             names.add(node.name)

@@ -107,7 +107,8 @@ class Drill:
 
     def _present(self, newest: Manifest) -> tuple[str, State | None]:
         """Return the archive in which the backup's log ends, and the state of its database if that is here."""
-        name, owner = newest.archive, self.owner
+        name = newest.archive
+        owner = self.owner
         while name is not None and name in owner.left:
             name = owner.left[name].next
         here = owner.whose(newest) is OwnerDescription.OWN or name == owner.archive

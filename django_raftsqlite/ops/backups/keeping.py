@@ -48,7 +48,8 @@ class Found:
 def find_backups(place: Place) -> list[Found]:
     """Return the data files of a place: backups, oldest first, then the other files. Raises PlaceError."""
     names = set(place.names())
-    found, unfinished = [], []
+    found = []
+    unfinished = []
     for name in sorted({each.removesuffix(SUFFIX) for each in names}):  # all machines must get the same order
         if name + SUFFIX not in names:
             if ".sqlite3" in name:
@@ -107,7 +108,8 @@ def prune(
     kept = owner.removable(each.manifest for each in found if each.manifest is not None)
     kept = [each for each in kept if each.schedule == schedule]
     gone = [each.file for each in kept[: max(len(kept) - keep, 0)] if each != taken]
-    before, names = (now or datetime.now(UTC)) - UNFINISHED_KEPT, set(place.names())
+    before = (now or datetime.now(UTC)) - UNFINISHED_KEPT
+    names = set(place.names())
     unusable = [each.name for each in found if each.manifest is None]
     gone += [name for name in unusable if not {name, name + SUFFIX} <= names and _is_abandoned(name, owner, before)]
     for name in gone:

@@ -19,7 +19,8 @@ def migrations_between(past: str, live: str) -> tuple[list[str], dict[tuple[str,
     """
     then, now = (MigrationRecorder(connections[alias]).applied_migrations() for alias in (past, live))
     loader = MigrationLoader(None, ignore_no_migrations=True, replace_migrations=False)
-    obstacles, added = [f"{app}.{name} (unapplied)" for app, name in then if (app, name) not in now], {}
+    obstacles = [f"{app}.{name} (unapplied)" for app, name in then if (app, name) not in now]
+    added = {}
     for key in (key for key in now if key not in then):
         migration = loader.disk_migrations.get(key)
         if migration is not None and migration.replaces:
@@ -39,7 +40,8 @@ def _is_harmless(operation: Any, loader: MigrationLoader, key: tuple[str, str]) 
     model = loader.project_state(key, at_end=False).models.get((key[0], operation.model_name_lower))
     if model is None or operation.name not in model.fields:
         return True  # the same migration has added the field
-    old, new = model.fields[operation.name], operation.field
+    old = model.fields[operation.name]
+    new = operation.field
     ignored = {*new.non_db_attrs, "auto_now", "auto_now_add", "db_default", "db_index", "default", "unique"}
     ignored |= {"null"} if new.null else set()
     ignored |= {"max_length"} if (new.max_length or 0) >= (old.max_length or 0) else set()

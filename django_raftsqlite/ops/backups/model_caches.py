@@ -39,7 +39,8 @@ def _checked(method: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(method)
     def checked(manager: Any, *args: Any, **kwargs: Any) -> Any:
         alias = manager.db
-        key, lineage = (id(getattr(manager, "_cache", None)), alias), _lineage(alias)
+        key = (id(getattr(manager, "_cache", None)), alias)
+        lineage = _lineage(alias)
         if lineage is not None and _lineages.get(key) != lineage:
             manager.clear_cache()
             _lineages[key] = lineage

@@ -80,7 +80,8 @@ class FileSystem(Store):
         super().__init__(storage)
 
     def save(self, path: str, content: Any) -> str:
-        file, mode = Path(self.storage.path(path)), self.storage.file_permissions_mode
+        file = Path(self.storage.path(path))
+        mode = self.storage.file_permissions_mode
 
         class Private(File):  # type: ignore[type-arg]
             def chunks(self, chunk_size: int | None = None) -> Iterator[bytes]:
@@ -101,7 +102,8 @@ def _private_copy(original: Any) -> Any:
         return "/groups/global/" not in value if name.startswith("Grant") else not _FOR_VISITORS.fullmatch(name)
 
     storage = copy(original)
-    storage.gzip, storage.cache_control = False, None
+    storage.gzip = False
+    storage.cache_control = None
     if getattr(storage, "default_acl", None) not in _PRIVATE_ACLS:
         storage.default_acl = None
     inherited = storage.get_object_parameters

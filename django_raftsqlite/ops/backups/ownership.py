@@ -162,7 +162,8 @@ def owner_of(config: NodeConfig, alias: str) -> Owner:
         if "_raftsqlite_meta" not in tables:
             return Owner(alias, empty=empty)
         state = load_state(connection)  # before the last abort, which a running node may change
-        database, archive = load_database(connection), load_archive(connection)
+        database = load_database(connection)
+        archive = load_archive(connection)
         return Owner(
             alias,
             None if database is None else database.hex(),

@@ -106,13 +106,17 @@ def find_index(clocks: Iterable[tuple[int, int]], time: datetime) -> tuple[int, 
     are meant: raises UnreachableTarget.
     """
     runs: list[_Run] = []
-    passed, index, within = None, 0, False
+    passed = None
+    index = 0
+    within = False
     limit = _clock(time)
     for index, clock in clocks:
         if clock > limit:
-            passed, within = passed or index, False
+            passed = passed or index
+            within = False
         elif within:
-            runs[-1].last, runs[-1].ended = index, clock
+            runs[-1].last = index
+            runs[-1].ended = clock
         else:
             runs.append(_Run(index, index, clock, clock))
             within = True
@@ -290,12 +294,14 @@ class _Window:
     """
 
     def __init__(self, backups: list[Manifest], time: datetime) -> None:
-        self._backups, self._time = backups, time
+        self._backups = backups
+        self._time = time
         self.latest = self.passed = 0
 
     def read(self, log: Log) -> Iterator[tuple[int, int]]:
         """Yield the index and the clock of each entry."""
-        limit, last = _clock(self._time), inf
+        limit = _clock(self._time)
+        last = inf
         for index, clock in log.clocks(self._backups[0].index):
             yield index, clock
             if clock <= limit:
@@ -326,7 +332,8 @@ class _DigestCheck:
         if not recorded:
             return
         if state.digest.hex().startswith(recorded):
-            self._last_equal, self._first_different = state.applied_index, None
+            self._last_equal = state.applied_index
+            self._first_different = None
         elif self._first_different is None:
             self._advice = _other_sqlite(self._base, state)
             self._first_different = state.applied_index
@@ -373,7 +380,9 @@ def _apply(
         machine = StateMachine(path, config.registrars, mode=config.mode, durable=False)
     except apsw.Error as error:
         raise UnreachableTarget(f"{base.file} cannot be used: {error}") from error
-    clock, index, check = 0, base.index, _DigestCheck(base)
+    clock = 0
+    index = base.index
+    check = _DigestCheck(base)
     try:
         if indexes.may_rebuild(machine.state, sqlite_build(config.registrars)):
             indexes.rebuild(machine.file.connection)  # the check of the result reports any that still does not fit

@@ -41,7 +41,8 @@ class Row:
 
         A newer column gets its default. That of its field in ``added``, as a migration had it, comes first.
         """
-        connection, values = connections[using], dict(self.values)
+        connection = connections[using]
+        values = dict(self.values)
         for each in self.model._meta.local_concrete_fields:
             then = added.get((self.model._meta.label_lower, each.name), each)
             if each.column in values or each.generated or (each.has_db_default() and not each.has_default()):
@@ -112,10 +113,12 @@ class Past:
         """Return the rows of a model's own table whose columns have the stored values in ``where``."""
         model = model._meta.concrete_model
         if model not in self._columns:
-            then, now = _columns(PAST, model), _columns(self._using, model)
+            then = _columns(PAST, model)
+            now = _columns(self._using, model)
             self._columns[model] = [each for each in then if each in now]
             self.dropped += [f"{_table(model)}.{each}" for each in then if each not in now]
-        columns, query = self._columns[model], (model, *where.items())
+        columns = self._columns[model]
+        query = (model, *where.items())
         if query not in self._found:
             found = _select(PAST, model, columns, where) if where.keys() <= {*columns} else []
             self._found[query] = [self._known(Row(model, values)) for values in found]

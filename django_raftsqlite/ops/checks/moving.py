@@ -28,7 +28,8 @@ def left_behind(files: Mapping[str, Path | None], *, postgresql: bool) -> Iterat
     for alias, database in connections.settings.items():
         if alias in files or database["ENGINE"] == ENGINE:
             continue
-        mirrored, own = database["TEST"].get("MIRROR"), _file(database)
+        mirrored = database["TEST"].get("MIRROR")
+        own = _file(database)
         same = [name for name, file in files.items() if name == mirrored or (file and file.resolve() == own)]
         if same:
             yield checks.Error(

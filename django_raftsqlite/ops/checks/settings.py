@@ -98,7 +98,8 @@ def wrong_offset(alias: str, node: NodeConfig) -> Problem | None:
     first = node.discovery
     if not isinstance(first, FirstGroup):
         return None
-    ours, theirs = members_file.read(node.folder), members_file.read(first.config.folder)
+    ours = members_file.read(node.folder)
+    theirs = members_file.read(first.config.folder)
     if ours is None or theirs is None or len(ours.roles) < 2:
         return None
     if first.config.address not in theirs.roles:  # the machines have moved, or this one was removed

@@ -55,7 +55,8 @@ def stored_type(field_type: str, column_type: str) -> str | None:
 
     The column decides if the field declares a type that is not known here, such as a domain.
     """
-    declared, actual = _family(field_type), _family(column_type)
+    declared = _family(field_type)
+    actual = _family(column_type)
     if declared == "text":
         return "text" if actual in {"text", "number", "uuid", "json", None} else None
     if declared not in {actual, None}:
@@ -157,7 +158,8 @@ def is_compatible(connection: Any) -> bool:
 def codec_of(field: Any, connection: Any) -> Codec | None:
     """Return the codec for one side of a copy, if ``"compatibility"`` gives a field's values another form."""
     if is_array(field):
-        kind, is_sqlite = element_type(field, connection), connection.vendor == "sqlite"
+        kind = element_type(field, connection)
+        is_sqlite = connection.vendor == "sqlite"
         # The common form is PostgreSQL's text, in which an alias without the setting may also hold an array.
         return Codec(
             (lambda text: arrays.as_text(text, kind) if text[:1] == "[" else text) if is_sqlite else None,

@@ -19,9 +19,11 @@ class Copy:
     """
 
     def __init__(self, source: Engine, target: Engine) -> None:
-        self._source, self._target = source, target
+        self._source = source
+        self._target = target
         plan = Plan(source, target)
-        self._pairs, self.notes = plan.pairs, plan.notes
+        self._pairs = plan.pairs
+        self.notes = plan.notes
         self.written: list[tuple[Table, int]] = []
         self.rows = 0
 

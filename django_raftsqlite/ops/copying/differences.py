@@ -63,7 +63,8 @@ _PROBES = {"english": "added", "german": "haeuser", "dutch": "gelopen"}
 
 def differences(plan: Plan) -> list[str]:
     """Return a note for each kind of thing that will not carry over from PostgreSQL. Raises CopyFailed."""
-    source, target = plan.source, connections[plan.target.alias]
+    source = plan.source
+    target = connections[plan.target.alias]
     notes: list[str] = []
     if isinstance(source, Postgresql):
         _refuse_fields(plan, compatible=is_compatible(target))

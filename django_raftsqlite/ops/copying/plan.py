@@ -26,7 +26,8 @@ class Plan:
     """
 
     def __init__(self, source: Engine, target: Engine) -> None:
-        self.source, self.target = source, target
+        self.source = source
+        self.target = target
         self.notes: list[str] = []
         pairs: dict[str, tuple[Table, Table]] = {}
         omitted: dict[str, list[str]] = {}
@@ -130,7 +131,8 @@ def _is_table(table: Table) -> bool:
 
 def _reason_to_omit(old: Table, new: Table) -> str | None:
     """Return why a model is not copied, or None if it is. Raises CopyFailed if the site would lose its rows."""
-    model, label = old.model, old.model._meta.label
+    model = old.model
+    label = old.model._meta.label
     missing = [each for each in (old, new) if each.name not in each.engine.tables]
     elsewhere = router.db_for_write(model) not in {old.engine.alias, new.engine.alias}
     for alias in (each.engine.alias for each in (new, old) if elsewhere or each in missing):

@@ -89,7 +89,9 @@ class _Piece(NamedTuple):
 
 
 def _read(config: str, text: str, query: Query | None) -> Iterator[_Token]:
-    chosen, position, repeats = configuration(config), 0, 0
+    chosen = configuration(config)
+    position = 0
+    repeats = 0
     terms = list(queries.terms(query))[::-1]
     matching: dict[str, list[Term]] = {"": []}
     for kind, token in tokens(text):
@@ -112,7 +114,9 @@ class _Document:
     """The tokens of a document, and the choice of excerpts. An excerpt is the indexes of its first and last token."""
 
     def __init__(self, found: list[_Token], query: Query | None, options: Options) -> None:
-        self._tokens, self._query, self._options = found, query, options
+        self._tokens = found
+        self._query = query
+        self._options = options
         self._hits = [index for index, token in enumerate(found) if token.term and not token.repeated]
         self._words_before = [0, *accumulate(token.kind not in _UNCOUNTED for token in found)]
         long_words = (
@@ -168,7 +172,8 @@ class _Document:
 
     def _fitted(self, first: int, last: int) -> tuple[int, int]:
         """Return the excerpt for a cover. It begins before the cover only if the document ends too soon."""
-        least, most = self._options.min_words, self._options.max_words
+        least = self._options.min_words
+        most = self._options.max_words
         limit = self._forward(first, most)
         if self._words(first, last) >= most:
             beyond = min(limit + 1, last)  # the words that may be given up are counted from here
@@ -218,7 +223,9 @@ class _Document:
 
     def show(self, excerpts: list[tuple[int, int]]) -> str:
         """Return the text of the excerpts. Those that touch each other get no delimiter."""
-        options, words, previous = self._options, [], None
+        options = self._options
+        words = []
+        previous = None
         for first, last in excerpts:
             if previous is not None and any(not token.repeated for token in self._tokens[previous + 1 : first]):
                 words.append(options.delimiter)
@@ -233,7 +240,8 @@ class _Document:
 
 def headline(config: str, text: str, query: str, options: str = "{}") -> str:
     """Implement `ts_headline`."""
-    chosen, tree = read_options(options), queries.parse(query)
+    chosen = read_options(options)
+    tree = queries.parse(query)
     found = list(_read(config, text, tree))
     document = _Document(found, tree, chosen)
     if chosen.max_fragments:

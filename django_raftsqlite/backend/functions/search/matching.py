@@ -67,7 +67,8 @@ def _places(query: Query, locate: Locate) -> _Places | None:
 
 def _join(operator: str, distance: int, left: _Places, right: _Places) -> _Places:
     if operator == PHRASE:
-        width, shifts = left.width + distance + right.width, (distance + right.width, 0)
+        width = left.width + distance + right.width
+        shifts = (distance + right.width, 0)
     else:  # both sides begin at the same position
         widths = [side.width if side.exist else 0 for side in (left, right)]
         width = max(widths)
@@ -75,7 +76,8 @@ def _join(operator: str, distance: int, left: _Places, right: _Places) -> _Place
     one, other = ({end + shift for end in side.ends} for side, shift in zip((left, right), shifts, strict=True))
     # "a or b" is "not (not a and not b)".
     either = operator not in {AND, PHRASE}
-    one_negated, other_negated = left.negated != either, right.negated != either
+    one_negated = left.negated != either
+    other_negated = right.negated != either
     if one_negated and other_negated:
         return _Places(one | other, not either, width)
     if one_negated:
@@ -87,7 +89,8 @@ class CoverFinder:
     """A search for the runs of a document's words that satisfy a query. Each word is a position with its terms."""
 
     def __init__(self, query: Query, words: list[tuple[int, list[Term]]]) -> None:
-        self._query, self._words = query, words
+        self._query = query
+        self._words = words
         self._positions: dict[Term, list[int]] = {}
         self._steps = 0
 

@@ -81,7 +81,8 @@ class _Parser:
         self._hosts_after_at: dict[int, int] = {}
 
     def spans(self) -> Iterator[Span]:
-        text, start = self._text, 0
+        text = self._text
+        start = 0
         while start < len(text):
             first = text[start]
             if first == "<" and (end := self._tag(start)):
@@ -161,7 +162,8 @@ class _Parser:
 
     def _host_after_at(self, at: int) -> int:
         """Return the end of the host after an "@" at this place, or 0. The start of another address is no host."""
-        chain, place = [], at
+        chain = []
+        place = at
         while self._text.startswith("@", place) and place not in self._hosts_after_at:
             end, domain = (0, 0) if self._end(_SCIENTIFIC, place + 1) else self._labels(place + 1)
             chain.append((place, end, domain))
@@ -174,7 +176,8 @@ class _Parser:
 
     def _word(self, start: int) -> list[Span]:
         """Read a word or a number, or the path, protocol or email address that begins with it."""
-        text, end = self._text, self._end(_WORD, start)
+        text = self._text
+        end = self._end(_WORD, start)
         word = text[start:end]
         if word.isdigit() or self._end(_SCIENTIFIC, start):
             if word.isdigit() and (path := self._path(end)):

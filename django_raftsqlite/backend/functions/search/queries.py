@@ -24,7 +24,9 @@ MAX_TERMS: Final = 2000
 MAX_NESTING: Final = 40
 """The most parentheses and negations around a term. It keeps each recursion far from Python's limit."""
 
-OR, AND, PHRASE = "|", "&", "<"
+OR = "|"
+AND = "&"
+PHRASE = "<"
 _OPERATORS: Final = (OR, AND, PHRASE)
 """The binary operators, of which the last binds most tightly."""
 
@@ -116,7 +118,10 @@ def _operand(text: str, config: Configuration, operator: str = PHRASE, flags: st
 
 def _raw_tokens(text: str, config: Configuration | None) -> Iterator[_Token]:
     """Yield the tokens of tsquery's own syntax. Without a configuration, each word is a lexeme as it stands."""
-    shape, place, wants_operand, depth = classes(text), 0, True, 0
+    shape = classes(text)
+    place = 0
+    wants_operand = True
+    depth = 0
     while (place := _skip(_SPACES, shape, place)) < len(text):
         if wants_operand and text[place] in "!(":
             yield text[place]
@@ -127,7 +132,8 @@ def _raw_tokens(text: str, config: Configuration | None) -> Iterator[_Token]:
         if match is None or (depth := depth - (match[0] == ")")) < 0:
             raise _syntax_error(text)
         if wants_operand:
-            word, flags = unquote(text[place : match.end(1)]), (match[2] or "").upper()
+            word = unquote(text[place : match.end(1)])
+            flags = (match[2] or "").upper()
             yield _operand(word, config, PHRASE, flags) if config else _term(word, flags)
         elif match[1]:
             distance = 1 if match[1] == "-" else int(match[1].lstrip("0")[:6] or 0)
@@ -136,24 +142,29 @@ def _raw_tokens(text: str, config: Configuration | None) -> Iterator[_Token]:
             yield distance
         else:
             yield match[0]
-        place, wants_operand = match.end(), not wants_operand and match[0] != ")"
+        place = match.end()
+        wants_operand = not wants_operand and match[0] != ")"
 
 
 def _web_tokens(text: str, config: Configuration) -> Iterator[_Token]:
     """Yield the tokens of a search engine's syntax: words, "phrases", `or` and `-`. No text is a syntax error."""
-    shape, place, wants_operand = classes(text), 0, True
+    shape = classes(text)
+    place = 0
+    wants_operand = True
     while (place := _skip(_WEB_GAP, shape, place)) < len(text):
         if not wants_operand:
             is_or = _WEB_OR.match(shape, place) is not None
             yield OR if is_or else AND
-            place, wants_operand = place + 2 * is_or, True
+            place = place + 2 * is_or
+            wants_operand = True
         elif text[place] == "-":
             yield "!"
             place += 1
         else:
             end = _skip(_WEB_OPERAND, shape, place)
             yield _operand(text[place:end].strip('"'), config)
-            place, wants_operand = end, False
+            place = end
+            wants_operand = False
     if wants_operand:
         yield Term("")
 
@@ -182,7 +193,8 @@ def _tree(tokens: list[_Token], text: str) -> Query | None:
         return found
 
     def chain(level: int, depth: int) -> Query:
-        found, token = Chain(_OPERATORS[level]), None
+        found = Chain(_OPERATORS[level])
+        token = None
         while True:
             found.distances.append(token if isinstance(token, int) else 0)
             found.operands.append(operand(depth) if found.operator == PHRASE else chain(level + 1, depth))
@@ -203,7 +215,9 @@ def _without_stop_words(query: Query) -> tuple[Query | None, int, int]:
     if isinstance(query, Not):
         operand, left, right = _without_stop_words(query.operand)
         return operand and Not(operand), left, right
-    kept, left, right = Chain(query.operator), 0, 0
+    kept = Chain(query.operator)
+    left = 0
+    right = 0
     for place, each in enumerate(query.operands):
         operand, before, after = _without_stop_words(each)
         gap = right + query.distances[place] + before if place else before

@@ -43,7 +43,12 @@ _FAR: Final = 101
 _UNMOVED_BY_FAR: Final = 1e-6
 """From this rank on, rounding removes what two far words add."""
 _UNPOSITIONED: Final[Positions] = {MAX_POSITION: "D"}
-_LOG_LENGTH, _LENGTH, _COVER_DISTANCE, _UNIQUE, _LOG_UNIQUE, _BELOW_ONE = 1, 2, 4, 8, 16, 32
+_LOG_LENGTH = 1
+_LENGTH = 2
+_COVER_DISTANCE = 4
+_UNIQUE = 8
+_LOG_UNIQUE = 16
+_BELOW_ONE = 32
 """The bits of the argument "normalization"."""
 
 
@@ -64,7 +69,9 @@ def read_weights(text: str) -> dict[str, float]:
 
 def rank(weights: str, vector: str, query: str, normalization: str) -> float:
     """Implement `ts_rank`."""
-    values, (terms, by_closeness), flags = read_weights(weights), _ranked_terms(query), int(normalization)
+    values = read_weights(weights)
+    (terms, by_closeness) = _ranked_terms(query)
+    flags = int(normalization)
     if not vector or not terms:
         return 0.0
     if by_closeness:
@@ -97,7 +104,8 @@ def _add_frequency(score: float, places: str, weights: str) -> float:
     """Add the worth of one lexeme to a score. Many documents have a word at the same places, hence the cache."""
     found = [read_weights(weights)[letter] for letter in (read_positions(places) or _UNPOSITIONED).values()]
     shares = [real(weight / n**2) for n, weight in enumerate(found, 1)]
-    total, heaviest = reduce(lambda a, b: real(a + b), shares), max(found)
+    total = reduce(lambda a, b: real(a + b), shares)
+    heaviest = max(found)
     worth = real(real(total + heaviest) - shares[found.index(heaviest)])
     return real(score + worth / _SUM_OF_INVERSE_SQUARES)
 
@@ -149,7 +157,9 @@ class _Occurrence(NamedTuple):
 
 def rank_by_covers(weights: str, vector: str, query: str, normalization: str) -> float:
     """Implement `ts_rank_cd`."""
-    values, tree, flags = list(read_weights(weights).values()), queries.parse(query), int(normalization)
+    values = list(read_weights(weights).values())
+    tree = queries.parse(query)
+    flags = int(normalization)
     if tree is None or not (occurrences := _occurrences(vector, tree)):
         return 0.0
     covers = list(_covers(tree, occurrences))
@@ -173,7 +183,8 @@ def _occurrences(vector: str, query: Query) -> dict[_Occurrence, list[Term]]:
 def _covers(query: Query, occurrences: dict[_Occurrence, list[Term]]) -> Iterator[list[_Occurrence]]:
     """Yield the covers. Each begins after the previous one's beginning, and ends as early as it can."""
     ordered = sorted(occurrences)
-    finder, first = CoverFinder(query, [(each.position, occurrences[each]) for each in ordered]), -1
+    finder = CoverFinder(query, [(each.position, occurrences[each]) for each in ordered])
+    first = -1
     while run := finder.shortest(range(first + 1, len(ordered))):
         first = finder.shortest(run[::-1])[-1]
         yield ordered[first : run.stop]

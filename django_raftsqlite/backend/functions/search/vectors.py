@@ -55,14 +55,16 @@ def parse(text: str) -> dict[str, Positions]:
     vector: dict[str, Positions] = {}
     end = 0
     while entry := _ENTRY.match(text, end):
-        end, lexeme = entry.end(), unquote(entry[1])
+        end = entry.end()
+        lexeme = unquote(entry[1])
         if is_too_long(lexeme):
             raise OperationalError(f"a word of a tsvector is longer than {MAX_LEXEME_BYTES} bytes")
         positions = vector.setdefault(lexeme, {})
         for each in () if entry[2] is None else entry[2].split(","):
             if not (match := _POSITION.fullmatch(each)):
                 raise ProgrammingError(f'wrong position info in tsvector: "{text:.80}"')
-            position, weight = min(int(match[1][:6]), MAX_POSITION), (match[2] or "D").upper().replace("*", "A")
+            position = min(int(match[1][:6]), MAX_POSITION)
+            weight = (match[2] or "D").upper().replace("*", "A")
             positions[position] = min(weight, positions.get(position, "D"))
     if text[end:].strip(" \t\n\r\f\v"):
         raise ProgrammingError(f'syntax error in tsvector: "{text:.80}"')
@@ -160,7 +162,8 @@ def counts(text: str) -> tuple[int, int]:
     """Return a vector's number of words and of distinct lexemes. A lexeme without positions is one word."""
     if _ORDINARY.fullmatch(f"{text} "):
         parts = text.split("'")
-        lexemes, places = parts[1::2], parts[2::2]
+        lexemes = parts[1::2]
+        places = parts[2::2]
         if len(set(lexemes)) == len(lexemes):
             return sum(map(_position_counts.__getitem__, places)), len(lexemes)
     vector = _parse_once(text)
@@ -176,7 +179,9 @@ def find(text: str, lexeme: str, prefix: bool) -> list[tuple[str, str]]:
             if (each.startswith(lexeme) if prefix else each == lexeme)
         ]
     found = []
-    text, wanted, end = f" {text} ", f" '{lexeme}" if prefix else f" '{lexeme}'", 0
+    text = f" {text} "
+    wanted = f" '{lexeme}" if prefix else f" '{lexeme}'"
+    end = 0
     while (start := text.find(wanted, end)) >= 0 and (close := text.find("'", start + 2)) >= 0:
         end = text.index(" ", close)
         found.append((text[start + 2 : close], text[close + 2 : end]))

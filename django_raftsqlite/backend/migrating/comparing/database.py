@@ -45,12 +45,14 @@ def _remedy(found: Comparison) -> str:
 class _Database:
     def __init__(self, connection: Any, skipped: Collection[str]) -> None:
         executor = MigrationExecutor(connection)
-        self._connection, self._loader = connection, executor.loader
+        self._connection = connection
+        self._loader = executor.loader
         plan = executor.migration_plan(self._loader.graph.leaf_nodes(), clean_start=True)
         self._applied = [each for each, _ in plan if (each.app_label, each.name) in self._loader.applied_migrations]
         self._is_behind = len(self._applied) < len(plan)
         self._history = cache(lambda: History(self._applied, skipped))
-        on_disk, labels = self._loader.disk_migrations, self._loader.migrated_apps
+        on_disk = self._loader.disk_migrations
+        labels = self._loader.migrated_apps
         known = {*on_disk, *(tuple(key) for each in on_disk.values() for key in each.replaces)}
         self._newer = sorted(".".join(key) for key in {*self._loader.applied_migrations} - known if key[0] in labels)
 
@@ -58,7 +60,8 @@ class _Database:
         """Yield the reports in the order of the models."""
         if self._newer:
             yield Report(f"The database is ahead of the code, which lacks the applied {', '.join(self._newer)}.")
-        present, tables = self._models(apps), self._connection.introspection.table_names()
+        present = self._models(apps)
+        tables = self._connection.introspection.table_names()
         for table, model in (self._migrated if self._is_behind else present).items():
             if model._meta.app_label in self._loader.unmigrated_apps:
                 model = present.get(table) if table in tables else None  # noqa: PLW2901 - it may await --run-syncdb
@@ -71,8 +74,10 @@ class _Database:
                 yield Report(f"{table} was not compared with its model: {type(error).__name__}: {error}")
 
     def _of_model(self, model: Any, only_migrated: Collection[str]) -> Iterator[Report]:
-        table, app = model._meta.db_table, model._meta.app_label
-        found, first = Comparison(self._connection, model, self._history), ""
+        table = model._meta.db_table
+        app = model._meta.app_label
+        found = Comparison(self._connection, model, self._history)
+        first = ""
         if self._newer:
             first = "The database is ahead of the code. Leave the table, and compare with the newer code."
         elif self._is_behind:

@@ -10,7 +10,11 @@ from ....core.sqlite.sql.create_table import Clause, columns_of, definitions, sp
 from ....core.sqlite.text import folded, tokens, without_comments
 from ..stored import Part, Table
 
-INDEX, UNIQUE, CHECK, PRIMARY, FOREIGN = "index", "unique constraint", "check", "primary key", "foreign key"
+INDEX = "index"
+UNIQUE = "unique constraint"
+CHECK = "check"
+PRIMARY = "primary key"
+FOREIGN = "foreign key"
 
 _KINDS = {"UNIQUE": UNIQUE, "CHECK": CHECK, "PRIMARY": PRIMARY, "REFERENCES": FOREIGN, "FOREIGN": FOREIGN}
 _SYNONYMS = {"true": "1", "false": "0", "asc": "", "(": "", ")": ""}

@@ -39,7 +39,8 @@ class Comparison:
         self.statements: list[str] = []
         self.notes: list[str] = []
         self.warnings: list[str] = []
-        self._model, self._history = model, history
+        self._model = model
+        self._history = history
         self._fields = {folded(strip_quotes(each.column)): each for each in model._meta.local_concrete_fields}
         self._editor = editor = connection.schema_editor(collect_sql=True)
         self._name = name = strip_quotes(model._meta.db_table)
@@ -64,7 +65,8 @@ class Comparison:
             self.statements += rebuild_script(editor, self._as_mended(stored))
 
     def _declared(self) -> tuple[str, Table]:
-        editor, model = self._editor, self._model
+        editor = self._editor
+        model = self._model
         editor.deferred_sql = []
         with without_stale(model):
             sql, params = editor.table_sql(model)
@@ -98,7 +100,8 @@ class Comparison:
 
     def _cause(self, *columns: str, follows_key: bool = False) -> str | None:
         """Return the migration that meant to change one of these columns, or else the key that it refers to."""
-        causes, label = self._history().causes, self._model._meta.label_lower
+        causes = self._history().causes
+        label = self._model._meta.label_lower
         for name in sorted(map(folded, columns)):
             field = self._fields.get(name)
             keys = [(label, folded(field.name))] if field else [(label, name), (label, name.removesuffix("_id"))]
@@ -129,13 +132,17 @@ class Comparison:
 
     def _compare_key(self, declared: Table, stored: Table) -> None:
         (wanted,), old = ([each for each in table.clauses if each.kind == "PRIMARY"] for table in (declared, stored))
-        keys, name, table = old[0].keys if old else [], wanted.keys[0], quoted(self._name)
-        column, model_column = self._columns[name], columns_of(declared.clauses)[name]
+        keys = old[0].keys if old else []
+        name = wanted.keys[0]
+        table = quoted(self._name)
+        column = self._columns[name]
+        model_column = columns_of(declared.clauses)[name]
         is_automatic = "AUTOINCREMENT" in wanted.sql
         if sorted(keys) != sorted(wanted.keys):
             what = f"The primary key on ({', '.join(wanted.keys)}) is missing."
         elif is_automatic and self._editor.look_up(_KEY_INDEX, self._name) and not column.having("DEFAULT"):
-            what, keys = f"The key {name} gives new rows no id, since it is not `integer PRIMARY KEY`.", []
+            what = f"The key {name} gives new rows no id, since it is not `integer PRIMARY KEY`."
+            keys = []
         else:
             return
         has_children = keys and self._editor.look_up(_CHILDREN, self._name)
@@ -240,9 +247,11 @@ class Comparison:
         by_name = {each.name: each for each in present if each.name}
         for rule in wanted:
             if old := by_name.get(rule.name):
-                what, changed = f"The {rule} is not the one that the model declares.", self._changed_columns
+                what = f"The {rule} is not the one that the model declares."
+                changed = self._changed_columns
                 if self._has_changed(old, rule) and self._may_drop(what, old, self._cause(*old.columns & changed)):
-                    dropping, adding = self._drop(old), self._add(rule)
+                    dropping = self._drop(old)
+                    adding = self._add(rule)
                     self._differ(what, dropping, dropping and adding)
             elif rule.kind != PRIMARY and not any(each.does_the_work_of(rule) for each in present):
                 harm = "" if rule.kind == INDEX else ", so rows may break it"

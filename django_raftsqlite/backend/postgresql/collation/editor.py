@@ -26,7 +26,8 @@ def missing_companions(editor: Any) -> list[Companion]:
 
 def update_companions(editor: Any, missing_before: list[Companion]) -> None:
     """Follow an editor's changes. What a large table lacked before them is left to the switch."""
-    creates, look_up = bool(getattr(editor.connection, "collation", None)), editor.look_up
+    creates = bool(getattr(editor.connection, "collation", None))
+    look_up = editor.look_up
     if not (creates or _names(look_up)):
         return
     missing, surplus = differences(look_up, wanted=True)
@@ -64,7 +65,8 @@ def switch_companions(connection: Any, inform: Callable[[str], None]) -> None:
 def findings(connection: Any) -> Iterator[str]:
     """Yield a sentence if the companions do not agree with the option. Raises Django's errors."""
     missing, surplus = differences(connection.schema_editor().look_up, wanted=bool(connection.collation))
-    alias, tables = connection.alias, list(dict.fromkeys(each.table for each in missing))
+    alias = connection.alias
+    tables = list(dict.fromkeys(each.table for each in missing))
     advice = f"Give all machines the same setting, and then run: manage.py raft compatibility --database {alias}"
     if tables:
         listed = ", ".join(tables[:5]) + f" and {len(tables) - 5} more" * (len(tables) > 5)

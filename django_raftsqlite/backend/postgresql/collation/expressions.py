@@ -60,7 +60,8 @@ def sort_key(node: Any, compiler: Any) -> Any:
     if (collation := collation_of(compiler, node)) is None:
         return node
     if isinstance(node, PositionRef):  # a function cannot take a position
-        name, (selected,) = vars(node)["refs"], node.get_source_expressions()
+        name = vars(node)["refs"]
+        (selected,) = node.get_source_expressions()
         is_outer = compiler.query.combinator or getattr(compiler, "qualify", None)
         if collation != EN_US and not is_outer and _has_index(selected, compiler):
             return node
@@ -84,7 +85,8 @@ def _operands(lookup: Any) -> list[Any]:
 
 def by_keys(lookup: Any, compiler: Any) -> Sql:
     """Return the SQL of a comparison between the keys of its operands."""
-    lhs, (rhs, params) = compiler.compile(_key(lookup.lhs, EN_US)), lookup.process_rhs(compiler, compiler.connection)
+    lhs = compiler.compile(_key(lookup.lhs, EN_US))
+    (rhs, params) = lookup.process_rhs(compiler, compiler.connection)
     keys = [f"{EN_US}({each})" for each in rhs] if isinstance(lookup, lookups.Range) else f"{EN_US}({rhs})"
     return fill("{0} {1}", lhs, (lookup.get_rhs_op(compiler.connection, keys), params))
 
@@ -96,7 +98,8 @@ def _collating(lookup: Any, compiler: Any, collation: str) -> Sql:
 
 def _members(row: Sql) -> list[Sql]:
     """Return the members of a row value such as `(a, b)`. Any other SQL has none."""
-    (name, texts), params = outer_call(row[0]), iter(row[1])
+    (name, texts) = outer_call(row[0])
+    params = iter(row[1])
     return [] if name else [(each, list(islice(params, each.replace("%%", "").count("%s")))) for each in texts]
 
 

@@ -124,6 +124,7 @@ def _as_equality(node: Any) -> Any:
 
 def _precedes(column: Any, others: list[Any]) -> bool:
     """Return whether an index has a column before one of some others. Its companion then needs both keys."""
-    name, later = column.target.name, {each.target.name for each in others if each.alias == column.alias}
+    name = column.target.name
+    later = {each.target.name for each in others if each.alias == column.alias}
     keys = indexes_of(column.target.model).keys if later else ()
     return any(name in key and not later.isdisjoint(key[key.index(name) + 1 :]) for key in keys)

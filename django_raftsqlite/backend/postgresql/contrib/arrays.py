@@ -28,7 +28,8 @@ _INDEXED = {"float": "CAST({} AS REAL)", "numeric": "CAST({} AS NUMERIC)", "bina
 
 def constant(node: Any, compiler: Any) -> str | None:
     """Return the stored text of a lookup's right side, or None if that side has more than Python values."""
-    field, rhs = field_of(node.lhs), node.rhs
+    field = field_of(node.lhs)
+    rhs = node.rhs
     if is_constructor(rhs):
         if not all(type(each) is Value for each in rhs.get_source_expressions()):
             return None
@@ -48,7 +49,9 @@ def _occurs(column: Sql, value: Any, field: Any) -> Sql | None:
 
 @translates(array.ArrayExact, array.ArrayContains, array.ArrayContainedBy, array.ArrayOverlap)
 def _lookup(node: Any, compiler: Any) -> Sql:
-    field, text, lhs = field_of(node.lhs), constant(node, compiler), compiler.compile(node.lhs)
+    field = field_of(node.lhs)
+    text = constant(node, compiler)
+    lhs = compiler.compile(node.lhs)
     rhs = array_operand(node.rhs, field, compiler) if text is None else parameter(text)
     if node.lookup_name == "exact":
         return fill("{0} = {1}", lhs, rhs)
@@ -72,7 +75,8 @@ def _length(node: Any, compiler: Any) -> Sql:
 
 @translates(array.IndexTransform)
 def _index(node: Any, compiler: Any) -> Sql:
-    field, positions = node.output_field, list[int]()
+    field = node.output_field
+    positions: list[int] = []
     while isinstance(node, array.IndexTransform):
         node, positions = node.lhs, [int(node.index) - 1, *positions]
     if isinstance(node, array.SliceTransform):

@@ -29,7 +29,8 @@ def _without_class(node: Any, compiler: Any) -> Sql:
 
 @translates(functions.RandomUUID)
 def _random_uuid(*_: Any) -> Sql:
-    version, variant = "4 || substr(hex(randomblob(2)), 2)", "substr('89ab', 1 + (random() & 3), 1)"
+    version = "4 || substr(hex(randomblob(2)), 2)"
+    variant = "substr('89ab', 1 + (random() & 3), 1)"
     return f"lower(hex(randomblob(6)) || {version} || {variant} || substr(hex(randomblob(8)), 2))", []
 
 

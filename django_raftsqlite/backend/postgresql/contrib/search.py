@@ -63,7 +63,8 @@ def _headline(node: Any, compiler: Any) -> Sql:
 
 def match_operands(node: Any, compiler: Any) -> tuple[Any, Sql]:
     """Return the expression of a match's vector, and the SQL of its query."""
-    lhs, rhs = node.lhs, node.rhs
+    lhs = node.lhs
+    rhs = node.rhs
     if isinstance(node, lookups.SearchLookup) and not isinstance(lhs.output_field, search.SearchVectorField):
         lhs = search.SearchVector(lhs, config=getattr(rhs, "config", None)).resolve_expression(compiler.query)
     if not isinstance(rhs, search.SearchQuery | search.CombinedSearchQuery):
@@ -94,7 +95,8 @@ def _by_patterns(query: queries.Query, vector: Sql) -> tuple[Sql, bool]:
         if not _PLAIN_LEXEME.fullmatch(query.lexeme):
             return ("1", []), False
         # The first pattern is quick, since it begins with neither a space nor a quote, which every entry has.
-        quick, whole = (f"*{query.lexeme}*", f"* '{query.lexeme}" + ("*" if query.prefix else "'[: ]*"))
+        quick = f"*{query.lexeme}*"
+        whole = f"* '{query.lexeme}" + ("*" if query.prefix else "'[: ]*")
         sql = fill("({0} GLOB {1} AND ' ' || {0} || ' ' GLOB {2})", vector, ("%s", [quick]), ("%s", [whole]))
         return sql, not query.weights
     if isinstance(query, queries.Not):

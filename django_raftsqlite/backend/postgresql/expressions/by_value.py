@@ -105,7 +105,8 @@ def _key_as_text(node: Any, compiler: Any) -> Sql | None:
 
 @translates(lookups.Exact, lookups.In)
 def _equality(node: Any, compiler: Any) -> Sql | None:
-    field, rhs = field_of(node.lhs), node.rhs
+    field = field_of(node.lhs)
+    rhs = node.rhs
     if not is_container(field):
         return None
     if isinstance(node, lookups.Exact):
@@ -192,14 +193,16 @@ def _range(node: Any, compiler: Any) -> Sql | None:
 
 @translates(OrderBy)
 def _order(node: Any, compiler: Any) -> Sql | None:
-    source, field = node.expression, field_of(node.expression)
+    source = node.expression
+    field = field_of(node.expression)
     if not is_container(field) or not compiler.query.alias_cols:  # an index keeps the stored text
         return None
     node = node.copy()
     if compiler.query.combinator:  # a union can be sorted only by its columns
         node.expression = collated(source, field)
     elif isinstance(source, PositionRef):  # a function cannot take a position
-        name, (selected,) = vars(source)["refs"], source.get_source_expressions()
+        name = vars(source)["refs"]
+        (selected,) = source.get_source_expressions()
         node.expression = sortable(Ref(name, selected) if getattr(compiler, "qualify", None) else selected)
     else:
         node.expression = sortable(source)

@@ -99,7 +99,8 @@ def _deciding_function(sql: str) -> str:
     if first and _RESULTS.get(first) not in (_INTEGER, _FLOAT):
         return first
     # What remains is arithmetic on integers and on the calls that give numbers.
-    code, deciding = list(masked(sql)), dict[int, str]()
+    code = list(masked(sql))
+    deciding: dict[int, str] = {}
     for name, place, _ in calls_in(sql):
         if _RESULTS.get(name) in (_INTEGER, _FLOAT):
             code[place] = " " * len(code[place])

@@ -70,7 +70,8 @@ def as_float(node: Any, compiler: Any) -> Sql:
 
 
 def _as_integer(node: Any, compiler: Any, target: Type) -> Sql:
-    found, sql = type_of(node), decimals.exact(node, compiler)
+    found = type_of(node)
+    sql = decimals.exact(node, compiler)
     if found.kind == "boolean" or (found.kind == "integer" and found.bits <= target.bits):
         return sql
     slow = f"pg1_integer({{0}}, {target.bits})"
@@ -89,7 +90,8 @@ def _quick_integer(node: Any, compiler: Any, sql: Sql, bits: int) -> Sql | None:
 
 def float_as_integer(node: Any, sql: Sql, bits: int) -> Sql | None:
     """Round a float half to even, as an addition does whose result has no bits left for a fraction."""
-    large, limit = f"{3 * 2**51}.0", 2 ** min(bits - 1, 51) - 1
+    large = f"{3 * 2**51}.0"
+    limit = 2 ** min(bits - 1, 51) - 1
     even = f"CAST({{0}} + {large} - {large} AS INTEGER)"
     return repeating(f"iif(abs({{0}}) > {limit}, pg1_integer({{0}}, {bits}), {even})", [node], sql)
 
@@ -177,7 +179,8 @@ def coerced(node: Any, target: Type) -> Any:
 
 @translates(functions.Cast)
 def _cast(node: Any, compiler: Any) -> Sql | None:
-    (source,), target = node.source_expressions, type_of(node)
+    (source,) = node.source_expressions
+    target = type_of(node)
     kind = type_of(source).kind
     if target.kind in {"numeric", "json", "other"} or kind == "json":
         return None

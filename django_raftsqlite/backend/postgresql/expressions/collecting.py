@@ -78,7 +78,8 @@ def _aggregate(whole: Any, compiler: Any) -> Sql | None:
     if (name := _name(node)) is None:
         return None
     function, arguments, conversion, extra = _parts(node, name, compiler)
-    order, source = getattr(node, "order_by", None), node.source_expressions[0]
+    order = getattr(node, "order_by", None)
+    source = node.source_expressions[0]
     if window is not None and (node.distinct or order is not None):
         raise NotSupportedError("DISTINCT and ORDER BY are not implemented for an aggregate in a window.")
     if window is not None and node.filter is not None and (getattr(window.frame, "start", None) or 0) > 0:

@@ -43,7 +43,8 @@ def _array_value(node: Any, compiler: Any) -> Sql | None:
 
 def element(node: Any, compiler: Any) -> Sql:
     """Compile an expression as an argument of `json_array()` or `json_group_array()` that builds an array."""
-    field, sql = field_of(node), argument(node, compiler)
+    field = field_of(node)
+    sql = argument(node, compiler)
     if is_array(field) or (field is None and isinstance(getattr(node, "value", None), list)):
         return fill("json({0})", sql)
     if type_of_field(field).kind == "binary":
@@ -59,7 +60,8 @@ def is_constructor(node: Any) -> bool:
 
 def array_operand(node: Any, field: Any, compiler: Any, *, limits: bool = True, cuts: bool = True) -> Sql:
     """Compile an expression as an array of the given field's type; see :func:`element_type`."""
-    wanted, source = element_type(field, compiler.connection, limits=limits, cuts=cuts), field_of(node)
+    wanted = element_type(field, compiler.connection, limits=limits, cuts=cuts)
+    source = field_of(node)
     if isinstance(node, Value) and (source is None or is_array(source)):
         value = _prepared(node.value, element_field(field), compiler.connection)
         return parameter(stored_array(value, field, limits=limits))
@@ -70,7 +72,8 @@ def array_operand(node: Any, field: Any, compiler: Any, *, limits: bool = True, 
     elif not is_array(source) and type_of(node).kind != "other":
         raise refusal(f"a cast from {type_of(node).kind} to an array", "PostgreSQL has no such cast either.")
     else:
-        sql, given = ordinary(node, compiler), element_type(source, compiler.connection, limits=limits)
+        sql = ordinary(node, compiler)
+        given = element_type(source, compiler.connection, limits=limits)
         if given == wanted and isinstance(node, Col):
             return sql
         if given == "boolean":  # a cast writes `true`, and the text of an array `t`
@@ -90,7 +93,8 @@ def container_text(node: Any, compiler: Any) -> Sql:
 
 def as_scalar(node: Any, target: Any) -> Any:
     """Return an expression that can be converted to a field that is no container: the node itself, or its text."""
-    field, kind = field_of(node), type_of_field(target).kind
+    field = field_of(node)
+    kind = type_of_field(target).kind
     if not is_container(field) or kind == "other":
         return node
     if kind == "text":
@@ -110,7 +114,8 @@ def as_container(node: Any, target: Any, *, cuts: bool = True) -> Any:
 
 @translates(Cast)
 def _cast(node: Any, compiler: Any) -> Sql | None:
-    (source,), target = node.source_expressions, node.output_field
+    (source,) = node.source_expressions
+    target = node.output_field
     if is_container(target):
         return ordinary(as_container(source, target), compiler)
     scalar = as_scalar(source, target)

@@ -61,13 +61,17 @@ def _in_range(column: Any, compiler: Any) -> Sql:
 @rewrite
 def _on_days(node: Any, compiler: Any) -> Sql | None:
     """Return ranges of stored times, which the column's index finds. If they hold other days, the lookup stays."""
-    spans, stored, local = _spans(node), compiler.connection.timezone_name, node.lhs.get_tzname()
+    spans = _spans(node)
+    stored = compiler.connection.timezone_name
+    local = node.lhs.get_tzname()
     if not spans or (local and not zones.is_known(local)):
         return None
     stays = indexed(node.lhs, compiler) is not None
     if len(spans) > _MAX_RANGES:
-        spans, stays = [(spans[0][0], spans[-1][1])], True
-    column, ranges = _in_range(node.lhs.lhs, compiler), []
+        spans = [(spans[0][0], spans[-1][1])]
+        stays = True
+    column = _in_range(node.lhs.lhs, compiler)
+    ranges = []
     for start, end in spans:
         limits = []
         for day, operator, outermost in ((start, ">=", min), (end, "<", max)):
@@ -103,9 +107,15 @@ def _on_difference(node: Any, compiler: Any) -> Sql | None:
     """Compare the distance of two times of one row by its seconds, and only then by its fraction."""
     difference = unwrapped(node.lhs)
     if isinstance(node.rhs, timedelta) and getattr(difference, "connector", None) == "-":
-        later, earlier, sign, seconds = difference.lhs, difference.rhs, "+", whole_seconds(Value(node.rhs))
+        later = difference.lhs
+        earlier = difference.rhs
+        sign = "+"
+        seconds = whole_seconds(Value(node.rhs))
     elif getattr(node.rhs, "connector", None) in {"+", "-"}:
-        later, earlier, sign, seconds = node.lhs, node.rhs.lhs, node.rhs.connector, whole_seconds(node.rhs.rhs)
+        later = node.lhs
+        earlier = node.rhs.lhs
+        sign = node.rhs.connector
+        seconds = whole_seconds(node.rhs.rhs)
     else:
         return None
     operator = rule_for(_OPERATORS, node)

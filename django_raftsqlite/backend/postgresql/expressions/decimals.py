@@ -67,7 +67,8 @@ def exact(node: Any, compiler: Any) -> Sql:
     if is_computed(node):
         write: Writer = rule_for(EXACT_FORMS, node)
         return write(node, compiler)
-    found, sql = type_of(node), ordinary(node, compiler)
+    found = type_of(node)
+    sql = ordinary(node, compiler)
     if found.kind != "numeric":
         return sql
     return call("pg1_decimal", as_read(node, sql, found.places), literal(found.places))
@@ -78,7 +79,8 @@ def as_read(node: Any, sql: Sql, places: int | None) -> Sql:
     count = dialect.get().even_count
     if count is None or places is None or places > _EXACT_POWERS:
         return sql
-    limit, rounded = f"1e{STORED_DIGITS - places}", count.format("{0}", f"1e{places}")
+    limit = f"1e{STORED_DIGITS - places}"
+    rounded = count.format("{0}", f"1e{places}")
     template = f"iif({{0}} BETWEEN -{limit} AND {limit}, {rounded} / 1e{places}, {{0}})"
     return fill(template, sql) if may_repeat(node) else repeating(template, [node], sql) or sql
 
@@ -189,10 +191,12 @@ def _combine(first: _Term | None, symbol: str, second: _Term | None) -> _Term | 
     if first is None or second is None or first.operands + second.operands > _MAX_TERMS:
         return None
     if symbol == "*":
-        places, bound = first.places + second.places, first.bound * second.bound
+        places = first.places + second.places
+        bound = first.bound * second.bound
         size = fill("({0} * {1})", first.size, second.size)
     else:
-        places, bound = max(first.places, second.places), first.bound + second.bound
+        places = max(first.places, second.places)
+        bound = first.bound + second.bound
         size = fill("({0} + {1})", first.size, second.size)
     if places > _SAFE_DIGITS:
         return None
@@ -294,7 +298,8 @@ def _exact_reference(node: Any, compiler: Any) -> Sql:
 
 
 def _exact_cast(node: Any, compiler: Any) -> Sql:
-    (source,), field = node.source_expressions, types.column_field(node.output_field)
+    (source,) = node.source_expressions
+    field = types.column_field(node.output_field)
     value = argument(source, compiler, to_decimal)
     if field.max_digits is None or field.decimal_places is None:
         return value

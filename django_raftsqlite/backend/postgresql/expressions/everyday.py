@@ -138,7 +138,8 @@ def _operand(letter: str, node: Any, compiler: Any, *, array: Any, as_texts: boo
 
 def _clock(node: Any, compiler: Any) -> Sql | None:
     """Return the SQL of a node that only reads the clock, or None for any other. SQLite's keywords give UTC."""
-    text, connection = text_of(node).strip().lower(), compiler.connection
+    text = text_of(node).strip().lower()
+    connection = compiler.connection
     if text == "now()" and not is_the_projects("now", connection):
         return ordinary(Now(), compiler)
     if text in _CLOCKS and now_sql(connection.timezone_name) != now_sql("UTC"):

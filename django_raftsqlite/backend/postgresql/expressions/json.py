@@ -124,7 +124,8 @@ def located(node: Any, compiler: Any) -> tuple[Sql, Sql]:
 
 def _value(node: Any, compiler: Any) -> Sql:
     root, steps = _steps(node)
-    whole, paths = document(root, compiler), _paths(steps)
+    whole = document(root, compiler)
+    paths = _paths(steps)
     if steps in ([0], [-1]):  # PostgreSQL takes a scalar for an array of one element
         if paths and is_cheap(root):
             return fill("CASE WHEN unicode({0}) IN (91, 123) THEN {0} -> {1} ELSE {0} END", whole, paths[0])
@@ -154,7 +155,9 @@ def _is_missing(node: Any, compiler: Any) -> Sql:
 
 @translates(keys.HasKeyLookup)
 def _has_keys(node: Any, compiler: Any) -> Sql:
-    lhs, rhs, needs_all = node.lhs, node.rhs, not isinstance(node, keys.HasAnyKeys)
+    lhs = node.lhs
+    rhs = node.rhs
+    needs_all = not isinstance(node, keys.HasAnyKeys)
     if isinstance(rhs, keys.KeyTransform):  # Django takes the keys of the right side for a path in the left side
         *path, rhs = map(str, _steps(rhs)[1])
         for step in path:
@@ -191,7 +194,8 @@ def _containment(node: Any, compiler: Any) -> Sql:
     if text is None or not is_cheap(node.lhs):
         return exact
     leaves = list(_leaves(jsonb.parse(text)))
-    needed, decisive = [], []
+    needed = []
+    decisive = []
     for path, value in leaves[:_MOST_TESTS]:
         for each in value[:4] if isinstance(value, list) else [value]:
             if not isinstance(each, list | dict):
@@ -204,7 +208,8 @@ def _containment(node: Any, compiler: Any) -> Sql:
 
 def to_json(node: Any, compiler: Any) -> Sql:
     """Compile an argument of a JSON function of SQLite, which gets the value that `to_jsonb()` would give."""
-    field, kind = field_of(node), type_of(node).kind
+    field = field_of(node)
+    kind = type_of(node).kind
     if is_json(field):
         return fill("json({0})", document(node, compiler))
     if is_array(field) or kind in {"float", "datetime"}:

@@ -22,7 +22,9 @@ from . import formulas, zones
 FRACTION: Final = "ifnull(nullif(substr(strftime('%f', 'now'), 3), '.000') || '000', '')"
 """The end of the time, spelled as Python does: with six digits after the point, or without a point."""
 
-_FIRST_YEAR, _REGULAR_YEAR, _END_YEAR = 2025, 2088, 2100
+_FIRST_YEAR = 2025
+_REGULAR_YEAR = 2088
+_END_YEAR = 2100
 """From the second of these years, each zone changes its clocks on a yearly weekday, if at all."""
 _CLOCK: Final = re.compile(r"\b(?:current_(?:date|time|timestamp)\b|now\s*\()", re.IGNORECASE)
 

@@ -36,7 +36,8 @@ _MATHEMATICS: Final[dict[type, str]] = {
 
 def _on_integers(nodes: list[Any], symbol: str, first: Sql, second: Sql, target: Type) -> Sql:
     name = symbol.replace("%%", "mod")
-    fast, slow = f"({{0}} {symbol} {{1}})", f"pg1_integer({{0}}, '{name}', {{1}}, {target.bits})"
+    fast = f"({{0}} {symbol} {{1}})"
+    slow = f"pg1_integer({{0}}, '{name}', {{1}}, {target.bits})"
     divides = symbol in {"/", "%%"}
     if symbol == "#":
         return call("BITXOR", first, second)
@@ -53,7 +54,8 @@ def _on_floats(nodes: list[Any], symbol: str, first: Sql, second: Sql) -> Sql:
         return call("pg1_power", first, second)
     if symbol not in {"+", "-", "*", "/"}:
         raise refusal(f"the operator {symbol[0]} on floats", "PostgreSQL lacks it too. For a remainder, use Mod().")
-    fast, slow = f"({{0}} {symbol} {{1}})", f"pg1_float({{0}}, '{symbol}', {{1}})"
+    fast = f"({{0}} {symbol} {{1}})"
+    slow = f"pg1_float({{0}}, '{symbol}', {{1}})"
     if not is_repeatable(nodes, first, second):
         return fill(slow, first, second)
     least = "0" if symbol in {"+", "-"} else "1e-300"  # only a product or a quotient can underflow
@@ -88,7 +90,8 @@ def _arithmetic(node: Any, compiler: Any, kind: str) -> _Arithmetic:
         sql = as_float(node, compiler) if kind == "float" else ordinary(node, compiler)
         return _Arithmetic(sql, sql)
     first, second = (_arithmetic(each, compiler, kind) for each in (node.lhs, node.rhs))
-    symbol, bits = node.connector, type_of(node).bits
+    symbol = node.connector
+    bits = type_of(node).bits
     fast = f"({{0}} {symbol} {{1}})"
     if kind == "integer":
         slow = f"pg1_integer({{0}}, '{symbol.replace('%%', 'mod')}', {{1}}, {bits})"
@@ -118,7 +121,8 @@ def _tested_together(node: Any, compiler: Any) -> Sql | None:
 
 @translates(CombinedExpression, functions.Mod)
 def checked_operator(node: Any, compiler: Any) -> Sql | None:
-    target, is_function = type_of(node), isinstance(node, functions.Mod)
+    target = type_of(node)
+    is_function = isinstance(node, functions.Mod)
     nodes = types.operands(node) if is_function else [node.lhs, node.rhs]
     if target.kind not in {"integer", "float"} or types.common_type(map(type_of, nodes)).kind not in types.NUMBERS:
         return None
@@ -130,9 +134,11 @@ def checked_operator(node: Any, compiler: Any) -> Sql | None:
         return as_float(operand, compiler) if target == FLOAT else ordinary(coerced(operand, target), compiler)
 
     if is_function:
-        symbol, parts = "%%", [argument(each, compiler, write) for each in nodes]
+        symbol = "%%"
+        parts = [argument(each, compiler, write) for each in nodes]
     else:
-        symbol, parts = node.connector, [write(each, compiler) for each in nodes]
+        symbol = node.connector
+        parts = [write(each, compiler) for each in nodes]
     if target == FLOAT:
         return _on_floats(nodes, symbol, parts[0], parts[1])
     return _on_integers(nodes, symbol, parts[0], parts[1], target)
@@ -157,7 +163,8 @@ def _absolute(node: Any, compiler: Any) -> Sql | None:
     target = type_of(node)
     if target.kind != "integer":
         return None
-    sql, slow = argument(node.lhs, compiler), f"pg1_integer({{0}}, 'abs', 0, {target.bits})"
+    sql = argument(node.lhs, compiler)
+    slow = f"pg1_integer({{0}}, 'abs', 0, {target.bits})"
     tested = f"CASE WHEN {{0}} < {1 - (1 << target.bits - 1)} THEN {slow} ELSE abs({{0}}) END"
     if is_repeatable([node.lhs], sql):
         return fill(tested, sql)

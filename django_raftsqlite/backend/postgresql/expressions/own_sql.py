@@ -30,10 +30,12 @@ def translation(node: Any, compiler: Any) -> Sql | None:
     if isinstance(node, models.Func):
         if (formula := types.formula_of(node)) is not None:
             return ordinary(formula, compiler)
-        text, operands = masked(formulas.template_of(node) or str(node.function) + "("), node.source_expressions
+        text = masked(formulas.template_of(node) or str(node.function) + "(")
+        operands = node.source_expressions
         _refuse_operators_on_containers(text, operands)
     elif isinstance(node, RawSQL | models.Subquery):
-        text, operands = masked(node.sql if isinstance(node, RawSQL) else node.template), []
+        text = masked(node.sql if isinstance(node, RawSQL) else node.template)
+        operands = []
     else:
         return None
     found_in_text = formulas.INEXACT.search(re.sub(r"%(\(\w+\))?s|(?i:\bcast\b)", "", text))
@@ -52,7 +54,8 @@ def _with_stored_times(node: Any, compiler: Any) -> Sql | None:
     """Spell a datetime among the parameters as a column does. The driver would add its offset."""
     if not any(isinstance(each, datetime) for each in node.params or ()):
         return None
-    node, adapt = copy(node), compiler.connection.ops.adapt_datetimefield_value
+    node = copy(node)
+    adapt = compiler.connection.ops.adapt_datetimefield_value
     node.params = [adapt(each) if isinstance(each, datetime) else each for each in node.params]
     return ordinary(node, compiler)
 

@@ -71,7 +71,8 @@ def for_column(node: Any, compiler: Any, field: Any, store: str) -> Sql | None:
     if not has_subquery or type_of(node).kind != "numeric" or None in (field.max_digits, field.decimal_places):
         return None
     places = int(field.decimal_places)
-    number, whole = f"round({{0}} * 1e{places}) / 1e{places}", min(int(field.max_digits), STORED_DIGITS) - places
+    number = f"round({{0}} * 1e{places}) / 1e{places}"
+    whole = min(int(field.max_digits), STORED_DIGITS) - places
     rare = f"length({{0}}) > {STORED_DIGITS} OR {number} <> {{0}} + 0 OR abs({{0}}) >= 1e{whole}"
     return once(f"iif({rare}, {store}, {number})", exact(node, compiler))
 

@@ -63,7 +63,8 @@ def _truncated(unit: str, result: str) -> str | None:
     if unit not in _LENGTHS:
         return None
     start, end = {"date": (0, 10), "time": (11, 19), "datetime": (0, 19)}[result]
-    kept, rest = f"substr({{0}}, {start + 1}, {_LENGTHS[unit] - start})", _BEGINNING[_LENGTHS[unit] : end]
+    kept = f"substr({{0}}, {start + 1}, {_LENGTHS[unit] - start})"
+    rest = _BEGINNING[_LENGTHS[unit] : end]
     return f"{kept} || '{rest}'" if rest else kept
 
 
@@ -109,7 +110,8 @@ def _microseconds(moment: str, kind: str) -> str:
 
 def epoch(node: Any, compiler: Any) -> Sql | None:
     """Return the epoch of a date or a datetime in microseconds."""
-    kind, names = type_of(node.lhs).kind, _zones(node, compiler)
+    kind = type_of(node.lhs).kind
+    names = _zones(node, compiler)
     if names is None or not (kind == "date" or (kind == "datetime" and names[0] == "UTC")):
         return None
     template = f"(unixepoch({_local(*names, 'second')}) * {SECOND} + {_fraction('{0}', kind)})"

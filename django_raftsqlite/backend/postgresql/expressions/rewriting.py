@@ -25,7 +25,8 @@ from .sql import Rewritten, Writer, fill, ordinary
 
 _T = TypeVar("_T")
 _UNPREDICTABLE: Final = frozenset(("Func", "Aggregate", "RawSQL", "ExtraWhere", "Random", "UUID4", "UUID7"))
-_MAX_CHARACTERS, _MAX_PARAMETERS = 20_000, 200
+_MAX_CHARACTERS = 20_000
+_MAX_PARAMETERS = 200
 _PLAIN_TEXT: Final = re.compile(r"[\w .:+/-]{0,40}", re.ASCII)
 _index_texts: WeakKeyDictionary[Any, dict[str, str]] = WeakKeyDictionary()
 
@@ -60,7 +61,8 @@ def remembered(function: Callable[[Any, Any], _T]) -> Callable[[Any, Any], _T]:
     def recall(node: Any, compiler: Any) -> _T:
         forms = compiler.selects_exactly, bool(getattr(compiler, "extremes_from", None))
         state = forms, may_rewrite(compiler), timezone.get_current_timezone_name()
-        key, known = (function, id(node), state), vars(compiler).setdefault("remembered", {})
+        key = (function, id(node), state)
+        known = vars(compiler).setdefault("remembered", {})
         if key not in known:
             known[key] = function(node, compiler), node  # the node is kept, so that its id is not used again
         return cast("_T", known[key][0])
@@ -70,7 +72,8 @@ def remembered(function: Callable[[Any, Any], _T]) -> Callable[[Any, Any], _T]:
 
 def as_stored(node: Any, compiler: Any, write: Writer = ordinary) -> Sql:
     """Return a node's SQL without any rewrite."""
-    before, compiler.writes_stored_sql = getattr(compiler, "writes_stored_sql", False), True
+    before = getattr(compiler, "writes_stored_sql", False)
+    compiler.writes_stored_sql = True
     try:
         return write(node, compiler)
     finally:
@@ -100,7 +103,8 @@ def _index_text(model: Any, connection: Any) -> str:
     texts = _index_texts.setdefault(model, {})
     if connection.alias not in texts:
         unique = (each for each in model._meta.constraints if isinstance(each, models.UniqueConstraint))
-        editor, statements = connection.schema_editor(collect_sql=True), []
+        editor = connection.schema_editor(collect_sql=True)
+        statements = []
         for index in (*model._meta.indexes, *unique):
             if index.expressions or index.condition:
                 # A migration runs in the default time zone, and cannot have built an index that fails here.
@@ -172,7 +176,8 @@ def repeating(template: str, nodes: list[Any], *parts: Sql) -> Sql | None:
 def with_literals(part: Sql) -> Sql:
     """Write integers and plain words into the SQL. SQLite computes equal aggregates once if they lack parameters."""
     sql, params = part
-    spellings, remaining = [], []
+    spellings = []
+    remaining = []
     # In a subquery's ORDER BY or GROUP BY, a bare integer would name a column.
     integer = "({} + 0)" if " BY " in sql.partition("SELECT ")[2] else "({})"
     for value in params:

@@ -102,7 +102,8 @@ def to_tsvector(config: Sql, text: Sql) -> Sql:
 
 
 def _from_text(name: str, nodes: list[Any], compiler: Any) -> Sql:
-    config, text = configured(nodes[0] if len(nodes) > 1 else None, compiler), argument(nodes[-1], compiler)
+    config = configured(nodes[0] if len(nodes) > 1 else None, compiler)
+    text = argument(nodes[-1], compiler)
     if name == "to_tsvector":
         return to_tsvector(config, text)
     return computed(compiler, name, lambda *texts: queries.from_text(name, *texts), config, text)
@@ -127,10 +128,12 @@ def _rank(name: str, nodes: list[Any], compiler: Any) -> Sql:
     has_weights = len(nodes) == 4 or (len(nodes) == 3 and types.type_of(nodes[2]).kind not in types.NUMBERS)
     vector, query, *normalization = nodes[has_weights:]
     weights = _weights(nodes[0], compiler) if has_weights else ("''", [])
-    document, wanted = operand(vector, compiler, "tsvector"), operand(query, compiler, "tsquery")
+    document = operand(vector, compiler, "tsvector")
+    wanted = operand(query, compiler, "tsquery")
     flags = argument(normalization[0], compiler) if normalization else ("'0'", [])
     sql = call(f"pg1_{name}", weights, document, wanted, flags)
-    word, values = _ONE_WORD.fullmatch(constant(wanted) or ""), constant(weights) if has_weights else ""
+    word = _ONE_WORD.fullmatch(constant(wanted) or "")
+    values = constant(weights) if has_weights else ""
     if not word or values is None or normalization or not isinstance(vector, Col) or not may_rewrite(compiler):
         return sql
     rank = ranks.rank if name == "ts_rank" else ranks.rank_by_covers

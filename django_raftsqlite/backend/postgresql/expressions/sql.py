@@ -119,14 +119,17 @@ class PartitionKey(models.Func):
 
 def over(window: Any, compiler: Any, write: Writer) -> Sql:
     """Return a Window, with ``write`` for the function before OVER."""
-    copy, source = window.copy(), window.source_expression.copy()
+    copy = window.copy()
+    source = window.source_expression.copy()
     if isinstance(declared_field(source), models.DecimalField):
         source.output_field = models.FloatField()  # or Django puts a CAST between the function and OVER
     if isinstance(source, _SKIP_NULL) and (condition := source.get_source_expressions()[1]) is not None:
         # With FILTER, SQLite 3.55 leaves rows out of a frame that begins after the current row.
-        value, condition = source.source_expressions[0], getattr(condition, "condition", condition)
+        value = source.source_expressions[0]
+        condition = getattr(condition, "condition", condition)
         chosen = models.Case(models.When(condition, then=value), output_field=declared_field(value))
-        source.source_expressions, source.filter = [chosen], None
+        source.source_expressions = [chosen]
+        source.filter = None
     copy.source_expression = Rewritten(source, write)
     if window.partition_by is not None:
         copy.partition_by = ExpressionList(*map(PartitionKey, window.partition_by.get_source_expressions()))
@@ -144,7 +147,8 @@ class Rewritten(models.Expression):
 
     def __init__(self, node: Any, write: Writer, output_field: Any = None) -> None:
         super().__init__(output_field)
-        self.node, self.write = node, write
+        self.node = node
+        self.write = write
         self.empty_result_set_value = getattr(node, "empty_result_set_value", NotImplemented)
 
     def _resolve_output_field(self) -> Any:

@@ -42,7 +42,8 @@ _MAX_GLOB: Final = 2_500
 @cache
 def _case_classes() -> dict[int, str]:
     """Return, for each upper-case character, the GLOB class of all characters that have this upper case."""
-    mapping, found = unicode.upper_mapping(), dict[int, str]()
+    mapping = unicode.upper_mapping()
+    found: dict[int, str] = {}
     for lower, upper in mapping.items():
         found[upper] = found.get(upper, "" if upper in mapping else chr(upper)) + chr(lower)
     return {upper: f"[{characters}]" for upper, characters in found.items()}
@@ -61,7 +62,8 @@ def _lookup(node: Any, compiler: Any) -> Sql | None:
         constant = str.__str__(node.rhs)  # of an enumeration, the value
     value = node.rhs if constant is None else models.Value(constant)
     if node.bilateral_transforms:
-        value, constant = node.apply_bilateral_transforms(value).resolve_expression(compiler.query), None
+        value = node.apply_bilateral_transforms(value).resolve_expression(compiler.query)
+        constant = None
     rhs = as_text(value, compiler)
     if name == "regex":
         if constant is not None and "\0" not in constant:
@@ -75,7 +77,8 @@ def _lookup(node: Any, compiler: Any) -> Sql | None:
         )
         return fill("{0} GLOB {1}", lhs, ("%s", [pattern.join(_WILDCARDS[name])]))
     if folds:
-        lhs, rhs = call("pg1_upper", lhs), call("pg1_upper", rhs)
+        lhs = call("pg1_upper", lhs)
+        rhs = call("pg1_upper", rhs)
     return fill(_TESTS[name], lhs, rhs)
 
 

@@ -103,7 +103,8 @@ def _local_time(node: Any, compiler: Any) -> Sql | None:
     Django writes AT TIME ZONE for whatever declares a datetime. For a timestamp without a zone, such as a date plus a
     duration, that clause converts in the opposite direction.
     """
-    here, zone = compiler.connection.timezone_name, node.get_tzname()
+    here = compiler.connection.timezone_name
+    zone = node.get_tzname()
     if zone is None or not (_is_zoned(node) and type_of(node.lhs).kind == "timestamp"):
         return None
     return _rezoned(ordinary(node.lhs, compiler), zone, here)
@@ -137,7 +138,9 @@ def _part(node: Any, compiler: Any) -> Sql | None:
 
 def _microseconds(node: Any, compiler: Any) -> Sql:
     """Return the epoch of an Extract in microseconds. A time without a zone counts as UTC."""
-    sql, kind, here = ordinary(node.lhs, compiler), type_of(node.lhs).kind, compiler.connection.timezone_name
+    sql = ordinary(node.lhs, compiler)
+    kind = type_of(node.lhs).kind
+    here = compiler.connection.timezone_name
     zone = node.get_tzname() if _is_zoned(node) else None
     if kind == "duration":
         return sql

@@ -48,7 +48,8 @@ def _groups(units: Units) -> list[tuple[Sql, int]]:
     count = fill("CAST({0} AS INTEGER)", units.sql)
     if units.bound <= _GROUP:
         return [(count, units.places)]
-    low, high = fill(f"{{0}} %% {_GROUP}", count), fill(f"{{0}} / {_GROUP}", count)
+    low = fill(f"{{0}} %% {_GROUP}", count)
+    high = fill(f"{{0}} / {_GROUP}", count)
     return [(low, units.places), (high, units.places - _DIGITS)]
 
 
@@ -56,7 +57,8 @@ class Rows:
     """The rows of an aggregate or of a window's frame, over which other functions can be computed instead."""
 
     def __init__(self, node: Any, compiler: Any) -> None:
-        self._node, self._compiler = node, compiler
+        self._node = node
+        self._compiler = compiler
         self.aggregate = getattr(node, "source_expression", node)
         self._source = unwrapped(self.aggregate.source_expressions[0])
         self._condition = decimals.condition_of(self.aggregate, compiler)
@@ -132,8 +134,10 @@ class Rows:
         fraction = fraction_of(self._source, self._compiler) if is_quotient else None
         if fraction is None or any(each.places > 8 or each.varying for each in fraction):
             return None  # a quotient has at least the places of its operands
-        dividend, divisor = fraction[0].padded(fraction[1].places), fraction[1].limited(4 * 10**8)
-        one, shift = 10**divisor.places, dividend.places - divisor.places
+        dividend = fraction[0].padded(fraction[1].places)
+        divisor = fraction[1].limited(4 * 10**8)
+        one = 10**divisor.places
+        shift = dividend.places - divisor.places
         operands = [fill("CAST({0} AS INTEGER)", each.sql) for each in (dividend, divisor)]
         operands.append(fill(f"abs({{0}} / ({{1}} * 1e{shift}))", dividend.rough or dividend.sql, divisor.sql))
         # PostgreSQL drops four places whenever the dividend's first digit in base 10,000 passes the divisor's.
@@ -200,7 +204,8 @@ def _mean(node: Any, compiler: Any) -> tuple[Units, Units] | None:
 
 
 def _from_totals(rows: Rows) -> Sql | None:
-    aggregate, units = rows.aggregate, rows.units
+    aggregate = rows.aggregate
+    units = rows.units
     if isinstance(aggregate, models.Max | models.Min):
         return rows.extreme(units)[1] if units and type_of(aggregate).places is not None else None
     if (total := rows.total) is None:

@@ -44,7 +44,8 @@ class Type(NamedTuple):
 
 SMALLINT, INTEGER, BIGINT = (Type("integer", 0, bits) for bits in (16, 32, 64))
 NUMERIC, FLOAT, TEXT, UNKNOWN, OTHER = map(Type, ("numeric", "float", "text", "unknown", "other"))
-DURATION, TIMESTAMP = Type("duration"), Type("timestamp")
+DURATION = Type("duration")
+TIMESTAMP = Type("timestamp")
 
 NUMBERS: Final = ("integer", "numeric", "float")
 MOMENTS: Final = ("date", "timestamp", "datetime")
@@ -112,7 +113,8 @@ def _field_of_call(node: Any) -> Any:
     if not (name := calls.function_of(node)):
         return field
     result = calls.result_of(name, map(declared_field, getattr(node, "source_expressions", ())))
-    declared, kind = type_of_field(field).kind, type_of_field(result).kind
+    declared = type_of_field(field).kind
+    kind = type_of_field(result).kind
     stays = not calls.is_inferred(node) and (declared in {kind, "other"} or (declared, kind) == ("date", "datetime"))
     return field if result is None or stays or calls.is_the_projects(name) else result
 
@@ -189,7 +191,8 @@ def common_type(types: Iterable[Type]) -> Type:
         return UNKNOWN
     if family is None:
         return known[0] if len(kinds) == 1 else OTHER
-    kind, places = max(kinds, key=family.index), {each.places for each in known}
+    kind = max(kinds, key=family.index)
+    places = {each.places for each in known}
     if kind == "numeric":
         return Type(kind, places.pop() if len(places) == 1 else None)
     return max((each for each in known if each.kind == kind), key=lambda each: each.bits)
@@ -325,7 +328,8 @@ def _of_operator(symbol: str, first: Type, second: Type) -> Type | None:
 
 
 def _combined(node: Any) -> Type | None:
-    first, second = type_of(node.lhs), type_of(node.rhs)
+    first = type_of(node.lhs)
+    second = type_of(node.rhs)
     kinds = {first.kind, second.kind}
     if node.connector == "||":
         return TEXT if kinds.isdisjoint(("json", "binary", "other")) else None

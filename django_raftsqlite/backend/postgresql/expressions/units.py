@@ -62,7 +62,8 @@ class Units(NamedTuple):
         text = fill(f"printf('%%.{self.places}f', {{0}} + 0.0)", self.number)
         if self.varying:
             # A quotient shows more places than a float has, and those are zeros.
-            digits, zeros = f"min({{1}}, {self.places}), {{0}} + 0.0", f"max({{1}} - {self.places}, 0)"
+            digits = f"min({{1}}, {self.places}), {{0}} + 0.0"
+            zeros = f"max({{1}} - {self.places}, 0)"
             text = fill(f"printf('%%.*f%%.*s', {digits}, {zeros}, hex(zeroblob(256)))", self.number, self.varying)
         return fill("iif({0} NOTNULL, {1}, NULL)", self.sql, text)
 
@@ -116,7 +117,8 @@ def units_of(node: Any, compiler: Any) -> Units | None:
 
 
 def _constant(node: Any, _compiler: Any) -> Units | None:
-    constant, places = number_of(node), type_of(node).places
+    constant = number_of(node)
+    places = type_of(node).places
     if constant is None or places is None:
         return None
     numerator, denominator = constant.as_integer_ratio()
@@ -164,7 +166,8 @@ def places_in(text: Sql) -> Sql:
 
 def _reference(node: Any, compiler: Any) -> Units | None:
     """Return a column of a subquery in FROM, which has the exact form."""
-    sql, places = node.as_sql(compiler, compiler.connection), type_of(node).places
+    sql = node.as_sql(compiler, compiler.connection)
+    places = type_of(node).places
     if places is not None:
         return _scaled(sql, places, math.inf)
     source = units_of(node.source, compiler) if compiler.selects_exactly else None
@@ -181,7 +184,8 @@ def _operator(node: Any, compiler: Any) -> Units | None:
         return first.times(second)
     first, second = aligned(first, _as_divisor(second, node.rhs) if node.connector == "%%" else second)
     count = fill(f"({{0}} {node.connector} {{1}})", first.sql, second.sql)
-    rare, shown = either(first.rare, second.rare), call("max", first.shown, second.shown)
+    rare = either(first.rare, second.rare)
+    shown = call("max", first.shown, second.shown)
     return Units(count, first.places, first.bound + second.bound, rare, shown).limited()
 
 
@@ -198,18 +202,22 @@ def _choice(node: Any, compiler: Any, convert: Callable[[Any, Any], Units | None
     parts = aligned(*filter(None, (convert(each, compiler) for each in branches)))
     if len(parts) < len(branches):
         return None
-    counts, rare = [each.sql for each in parts], either(*(each.rare for each in parts))
-    places, bound = parts[0].places, max(each.bound for each in parts)
+    counts = [each.sql for each in parts]
+    rare = either(*(each.rare for each in parts))
+    places = parts[0].places
+    bound = max(each.bound for each in parts)
     if isinstance(node, models.Case):
         case = partial(_case, node, compiler)
         rare = rare and case([each.rare or literal(0) for each in parts])
         return Units(case(counts), places, bound, rare, case([each.shown for each in parts]))
     count = _chosen(node, compiler, counts)
-    rare, shown = parts[-1].rare, parts[-1].shown
+    rare = parts[-1].rare
+    shown = parts[-1].shown
     for each in reversed(parts[:-1]):
         if rare and isinstance(node, functions.Coalesce):
             rare = fill("iif({0} ISNULL, {1}, 0)", each.sql, rare)
-        rare, shown = either(each.rare, rare), fill("iif({0} = {1}, {2}, {3})", each.sql, count, each.shown, shown)
+        rare = either(each.rare, rare)
+        shown = fill("iif({0} = {1}, {2}, {3})", each.sql, count, each.shown, shown)
     return Units(count, places, bound, rare, shown)
 
 
@@ -247,7 +255,8 @@ def _terminating(node: Any, compiler: Any) -> Units | None:
     if places is None or (dividend := units_of(node.lhs, compiler)) is None:
         return None
     # PostgreSQL shows 16 places from this count on, and four fewer for each further factor of 10,000.
-    border, factor = (int(divisor) + 1) * 10**dividend.places, int(inverse * 10**places)
+    border = (int(divisor) + 1) * 10**dividend.places
+    factor = int(inverse * 10**places)
     steps = [f"WHEN {{0}} < {border}e{power} THEN {20 - power}" for power in range(-16, 16, 4) if border > 10**-power]
     shown = fill(f"CASE WHEN {{0}} = 0 THEN 20 {' '.join(steps)} ELSE 4 END", call("abs", dividend.sql))
     shown = call("max", shown, dividend.shown, literal(type_of(node.rhs).places))
@@ -263,7 +272,8 @@ def fraction_of(node: Any, compiler: Any) -> tuple[Units, Units] | None:
 
 def _fraction(node: Any, compiler: Any) -> tuple[Units, Units] | None:
     if node.connector == "/":
-        dividend, divisor = units_of(node.lhs, compiler), units_of(node.rhs, compiler)
+        dividend = units_of(node.lhs, compiler)
+        divisor = units_of(node.rhs, compiler)
         return (dividend, _as_divisor(divisor, node.rhs)) if dividend and divisor else None
     for quotient, factor in ((node.lhs, node.rhs), (node.rhs, node.lhs)):
         # A percentage has the digits of its quotient.
@@ -330,15 +340,21 @@ def _estimate(node: Any, compiler: Any) -> _Estimate | None:
     """Estimate a float's decimal, or arithmetic on quotients."""
     node = unwrapped(node)
     if type_of(node) == types.FLOAT and may_repeat(node) and not is_real(node):
-        value, bound, rare = ordinary(node, compiler), math.inf, None
+        value = ordinary(node, compiler)
+        bound = math.inf
+        rare = None
     elif exact := units_of(node, compiler):
-        value, bound, rare = exact.rough_number, exact.bound / 10**exact.places, exact.rare
+        value = exact.rough_number
+        bound = exact.bound / 10**exact.places
+        rare = exact.rare
     elif fraction := fraction_of(node, compiler):
         dividend, divisor = fraction
         value = fill("({0} / {1})", dividend.rough_number, divisor.rough_number)
-        bound, rare = dividend.bound * 10 ** (divisor.places - dividend.places), either(dividend.rare, divisor.rare)
+        bound = dividend.bound * 10 ** (divisor.places - dividend.places)
+        rare = either(dividend.rare, divisor.rare)
     elif type(node) is CombinedExpression and is_computed(node) and node.connector in {"+", "-", "*"}:
-        first, second = _estimate(node.lhs, compiler), _estimate(node.rhs, compiler)
+        first = _estimate(node.lhs, compiler)
+        second = _estimate(node.rhs, compiler)
         if first is None or second is None:
             return None
         value = fill(f"({{0}} {node.connector} {{1}})", first.value, second.value)
@@ -371,7 +387,8 @@ UNUSUAL_TEXT: Final = f"length({{0}}) > {STORED_DIGITS} OR printf('%%.*f', {PLAC
 
 
 def _parsed(node: Any, compiler: Any, places: int) -> Units | None:
-    sql, scaled = ordinary(node, compiler), f"round({{0}} * 1e{places})"
+    sql = ordinary(node, compiler)
+    scaled = f"round({{0}} * 1e{places})"
     rare = f"({UNUSUAL_TEXT} OR {PLACES_IN} > {places} OR abs({scaled}) > {LIMIT})"
     found = repeating(rare, [node], sql) if may_repeat(node) else None
     return found and Units(fill(scaled, sql), places, math.inf, found)
@@ -381,7 +398,8 @@ def fitted(node: Any, compiler: Any, field: Any) -> Units | None:
     """Return a number as a decimal field holds it. A row that overflows the field is rare."""
     if field.max_digits is None or field.decimal_places is None:
         return units_of(node, compiler)
-    found, limit = rounded(node, compiler, int(field.decimal_places)), 10 ** min(int(field.max_digits), 99) - 1
+    found = rounded(node, compiler, int(field.decimal_places))
+    limit = 10 ** min(int(field.max_digits), 99) - 1
     if found and limit < LIMIT:
         found = found.limited(limit)
     return found and found._replace(bound=min(found.bound, limit))

@@ -72,6 +72,7 @@ def lookup_as_stored(node: Any, compiler: Any) -> Sql | None:
         was_float = float(short) in floats
         return short if was_float or rounds(compiler.connection) else value
 
-    floats, copy = given_floats(node), node.copy()
+    floats = given_floats(node)
+    copy = node.copy()
     copy.rhs = list(map(stored, node.rhs)) if isinstance(node, lookups.In | lookups.Range) else stored(node.rhs)
     return None if copy.rhs == node.rhs else by_django(copy, compiler)

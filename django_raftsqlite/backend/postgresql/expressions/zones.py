@@ -16,8 +16,10 @@ from ...functions.times import zone
 _EPOCH: Final = datetime(1970, 1, 1)
 _STRIDE: Final = 3 * 86_400
 """No zone has changed its offset twice within so many seconds."""
-_YEARS_BACK, _YEARS_AHEAD = 35, 10
-_LISTED_YEARS, _MOST_ERAS = 10, 20
+_YEARS_BACK = 35
+_YEARS_AHEAD = 10
+_LISTED_YEARS = 10
+_MOST_ERAS = 20
 """The limits on the changes that no yearly rule describes. A report repeats a table for each of its columns."""
 
 
@@ -53,7 +55,8 @@ def periods(stored: str, local: str, start: datetime, end: datetime) -> list[Per
     """Divide a span of stored times into periods, given the names of both zones."""
     if stored == local:
         return [Period(start, end, timedelta())]
-    source, target = zone(stored), zone(local)
+    source = zone(stored)
+    target = zone(local)
     borders = {start, end}
     for second in (*_changes(source, start, end), *_changes(target, start, end)):
         # The stored clocks may jump too, so they are read on both sides of the change.
@@ -98,7 +101,8 @@ def table(stored: str, local: str) -> Table:
     start = eras[0].start
     recent = f"+{{0}} >= '{_short(start)}' AND +{{0}} < '{_short(end)}'"
     hours = [each.shift / timedelta(hours=1) for each in found if start < each.end and each.start < end]
-    earliest, latest = math.ceil(max(-min(hours), 0)), math.floor(23 - max(hours))
+    earliest = math.ceil(max(-min(hours), 0))
+    latest = math.floor(23 - max(hours))
     same_day = f"substr({{0}}, 12, 2) BETWEEN '{earliest:02}' AND '{latest:02}' AND {recent}"
     return Table(f"iif({recent}, {_tree(eras)}, NULL)", same_day)
 
@@ -123,7 +127,8 @@ def _eras(found: list[Period]) -> list[_Era]:
 
 def _yearly_rule(found: list[Period]) -> str | None:
     """Return the template of the shift, if the periods alternate on the same two weekdays of every year."""
-    outer, inner = found[::2], found[1::2]
+    outer = found[::2]
+    inner = found[1::2]
     years = list(range(inner[0].start.year, found[-1].end.year))
     if any([each.start.year for each in half] != years for half in (inner, outer[1:])):
         return None
@@ -132,7 +137,8 @@ def _yearly_rule(found: list[Period]) -> str | None:
     begins, ends = (_weekly_change([each.start for each in half]) for half in (inner, outer[1:]))
     if begins is None or ends is None:
         return None
-    day, week = "substr({0}, 6, 5)", timedelta(days=7)
+    day = "substr({0}, 6, 5)"
+    week = timedelta(days=7)
     surely = f"{day} BETWEEN '{begins[0] + week:%m-%d}' AND '{ends[0] - timedelta(days=1):%m-%d}'"
     perhaps = f"{day} BETWEEN '{begins[0]:%m-%d}' AND '{ends[0] + week:%m-%d}'"
     exactly = f"+{{0}} >= {begins[1]} AND +{{0}} < {ends[1]}"

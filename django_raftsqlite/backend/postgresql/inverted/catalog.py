@@ -83,7 +83,8 @@ class Definition:
     @cached_property
     def triggers(self) -> dict[str, str]:
         """The statements that create the triggers, by name."""
-        table, watched = quoted(self.table), [quoted(column) for column in (self.pk, *self.term.columns)]
+        table = quoted(self.table)
+        watched = [quoted(column) for column in (self.pk, *self.term.columns)]
         changed = " OR ".join(f"old.{column} IS NOT new.{column} COLLATE BINARY" for column in watched)
         # OF spares all other updates the trigger. It goes by the names after SET, where no generated column stands.
         of = "" if self.generated else f" OF {', '.join(watched)}, rowid, _rowid_, oid"
@@ -152,7 +153,8 @@ class Index(NamedTuple):
 
     def save(self, look_up: LookUp) -> Index:
         """Store this state, and return it with its new revision."""
-        definition, revision = self.definition, secrets.randbits(63)
+        definition = self.definition
+        revision = secrets.randbits(63)
         builds = (build and json.dumps(build) for build in (self.serving, self.building))
         row = definition.id, definition.table, self.name, definition.text, self.version, revision, *builds
         look_up(f"REPLACE INTO {INDEXES} VALUES (?, ?, ?, ?, ?, ?, ?, ?)", *row)

@@ -77,7 +77,8 @@ def _operands(options: dict[str, Any]) -> Iterator[tuple[Any, str]]:
     for field, opclass in zip_longest(options.get("fields") or (), options.get("opclasses") or (), fillvalue=""):
         yield Col(None, field), opclass  # type: ignore[arg-type]
     for wrapped in options["expressions"].get_source_expressions() if options.get("expressions") else ():
-        node, opclass = wrapped, ""
+        node = wrapped
+        opclass = ""
         while _is_wrapper(node):
             opclass = getattr(node, "extra", {}).get("name", opclass)
             node = node.get_source_expressions()[0]

@@ -34,7 +34,8 @@ class KeepingEntries(Participant):
 
 def _is_copied(look_up: LookUp, definition: catalog.Definition) -> bool:
     """Return whether the copy that a rebuild has filled holds exactly the primary keys and values of an index."""
-    columns, copy = (definition.pk, *definition.term.columns), COPY_PREFIX + definition.table
+    columns = (definition.pk, *definition.term.columns)
+    copy = COPY_PREFIX + definition.table
     described = dict(look_up("SELECT name, pk FROM pragma_table_xinfo(?)", copy))
     if not described.get(definition.pk) or not described.keys() >= set(columns):
         return False
@@ -53,7 +54,8 @@ def reconcile(editor: Any, *, creates: bool) -> None:
     Rows may have been written while the triggers were missing, so new triggers never come with old entries.
     """
     look_up = editor.look_up
-    wanted, indexes = dict(catalog.declared(look_up)), catalog.stored(look_up)
+    wanted = dict(catalog.declared(look_up))
+    indexes = catalog.stored(look_up)
     intact = {index.definition: index.name for index in indexes if index.is_intact(look_up)}
     if wanted == intact and len(intact) == len(indexes):
         return

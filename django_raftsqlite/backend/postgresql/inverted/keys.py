@@ -140,7 +140,8 @@ def including(part: str) -> Need:
 
 def resembling(text: str, threshold: float) -> Need:
     """Return what a text needs to reach a similarity, which is at most the share of the searched trigrams it has."""
-    wanted, keys = _split(unicode.lower(text)), _split(folded(text))
+    wanted = _split(unicode.lower(text))
+    keys = _split(folded(text))
     if not wanted:
         return IMPOSSIBLE
     shared = math.ceil(len(wanted) * (threshold - 1e-6))  # similarities are rounded to single precision

@@ -74,13 +74,15 @@ def _plan(compiler: Any, reader: SQLiteConnection, required: list[Any], index: I
 
     SQLite takes any list of candidates for short, and would prefer it to a much better index.
     """
-    others, look_up = Probe(compiler, reader, required), looking_up(reader)
+    others = Probe(compiler, reader, required)
+    look_up = looking_up(reader)
     cost = _SLOW if search.slow or "pg1_" in index.definition.term.template else 1
     leads = compiler.may_take(Shortcut.NARROWING)  # or else the candidates only spare some tests
     if index.serving is None or not (leads or cost > 1) or others.finds_at_most(FEW_ROWS // cost):
         return None
     most = _most_candidates(compiler.query, index.serving.rows, cost, leads=leads)
-    pending, ranges = index.pending(look_up, most + 1), list(set(_ranges(search.need)))
+    pending = index.pending(look_up, most + 1)
+    ranges = list(set(_ranges(search.need)))
     # Counting a common key takes time, and is needless beside a rare one.
     for entries in (_FEW_ENTRIES * cost, _FEW_ENTRIES + most // 20):
         ((sizes,),) = look_up(_SIZES, entries, index.serving.number, json.dumps(ranges))
@@ -169,11 +171,13 @@ class _IndexedLookup:
     contains_aggregate = contains_over_clause = False
 
     def __init__(self, lookup: Any, required: list[Any]) -> None:
-        self._lookup, self._required = lookup, required
+        self._lookup = lookup
+        self._required = required
 
     def as_sql(self, compiler: Any, connection: Any) -> Any:
         sql, params = compiler.compile(self._lookup)
-        columns, read = columns_of(self._lookup.lhs), reader_of(self._lookup.__class__)
+        columns = columns_of(self._lookup.lhs)
+        read = reader_of(self._lookup.__class__)
         if not (columns and all(map(is_column, columns)) and read and (search := read(self._lookup, compiler))):
             return sql, params
         if search.need == IMPOSSIBLE:
@@ -187,7 +191,8 @@ class _IndexedLookup:
         return sql, params
 
     def _candidates(self, compiler: Any, reader: SQLiteConnection, source: Any, search: Search) -> Sql | None:
-        look_up, columns = catalog.looking_up(reader), columns_of(search.operand)
+        look_up = catalog.looking_up(reader)
+        columns = columns_of(search.operand)
         if {column.alias for column in columns} != {source.table_alias}:
             return None
         # In a migration, the model may have another key than the committed table.

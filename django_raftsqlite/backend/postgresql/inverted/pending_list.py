@@ -78,9 +78,11 @@ class Step:
 
 def next_step(look_up: LookUp, index: Index, *, counts: bool) -> Step | None:
     """Return the step that an index needs. Deleted rows are noticed only if the caller ``counts`` the table."""
-    serving, building = index.serving, index.building
+    serving = index.serving
+    building = index.building
     if building and building.size > 2 * (building.fresh + BATCH_BYTES):  # mostly the remains of interrupted steps
-        index, building = index._replace(building=None), None
+        index = index._replace(building=None)
+        building = None
     many = FEW_PENDING + (serving.rows // 2 if serving else 0)
     pending = index.pending(look_up, many)
     if building is None and pending == many:  # the entries are of little use, and one walk costs less than repair
@@ -121,12 +123,16 @@ class Filer:
         pause: Callable[[], object] = lambda: None,
         before_write: Callable[[], object] = lambda: None,
     ) -> None:
-        self._node, self._timeout, self._pause, self._before_write = node, timeout, pause, before_write
+        self._node = node
+        self._timeout = timeout
+        self._pause = pause
+        self._before_write = before_write
 
     def step(self, definition: Definition, *, counts: bool = False) -> int | None:
         """Take an index's next step, and return the number of rows filed, or None if there is nothing to do."""
         with self._node.reading() as reader:
-            look_up, lineage = catalog.looking_up(reader), self._node.lineage(reader)
+            look_up = catalog.looking_up(reader)
+            lineage = self._node.lineage(reader)
             index = next((each for each in catalog.stored(look_up) if each.definition == definition), None)
             step = next_step(look_up, index, counts=counts) if index and index.is_intact(look_up) else None
             if step is None:
@@ -159,7 +165,8 @@ class Filer:
         """Return the primary key, stamp and value of a step's rows, and whether no row follows."""
         rows: list[Any] = []
         last = step.index.building.last if step.walks and step.index.building else None
-        size, count = 0, 1
+        size = 0
+        count = 1
         while len(rows) < step.rows and size < BATCH_BYTES:
             self._pause()
             try:
@@ -175,7 +182,8 @@ class Filer:
             rows += page
             if len(page) < count:
                 return rows, True
-            last, size = page[-1][0], size + len(text)
+            last = page[-1][0]
+            size = size + len(text)
             count = min(2 * count, 1 + count * _PAGE_BYTES // len(text), _PAGE_ROWS, step.rows - len(rows))
         return rows, False
 
@@ -195,7 +203,8 @@ class Filer:
             for start in range(0, len(by_key[key]), most):
                 if size >= WRITE_BYTES:
                     yield entries, size
-                    entries, size = [], 0
+                    entries = []
+                    size = 0
                 pks = by_key[key][start : start + most]
                 entries.append((key, pks))
                 size += _ENTRY_OVERHEAD + len(key) + width * len(pks)
@@ -203,10 +212,12 @@ class Filer:
 
     def _file(self, step: Step, lineage: bytes, rows: list[Any], *, is_last: bool) -> None:
         """Write the entries. They are only surplus until the last write, which records that the rows are filed."""
-        index, writes = step.index, list(self._entries(step.index.definition.term.kind, rows))
+        index = step.index
+        writes = list(self._entries(step.index.definition.term.kind, rows))
         roles = ["building"] if step.walks else ["serving", "building"]
         for place, (entries, size) in enumerate(writes, 1):
-            text, ends = _dump(entries), place == len(writes)
+            text = _dump(entries)
+            ends = place == len(writes)
             with self._unchanged(index, lineage) as look_up:
                 for role in roles:
                     if build := getattr(index, role):
@@ -258,7 +269,8 @@ def _advanced(index: Index, rows: list[Any], size: int, *, is_last: bool) -> Ind
 def _page(look_up: LookUp, step: Step, last: int | str | None, count: int, value: str) -> str:
     """Return the rows after ``last`` as one text, since each fetched row would wait for the interpreter's lock."""
     definition = step.index.definition
-    table, pk = f"{quoted(definition.table)} AS source", f"source.{quoted(definition.pk)}"
+    table = f"{quoted(definition.table)} AS source"
+    pk = f"source.{quoted(definition.pk)}"
     if step.walks:
         source = f"{table} LEFT JOIN {PENDING} AS noted ON noted.id = ?1 AND noted.pk = +{pk} WHERE true"
     else:
