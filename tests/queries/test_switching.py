@@ -189,7 +189,7 @@ def test_each_step_of_moving_out_names_an_index_that_plain_sqlite_cannot_keep(si
 
 @once
 def test_other_tools_read_a_backup_and_fully_use_its_restored_file(site: Club) -> None:
-    """As the table in docs/backup-reference.md says, for an index of the option "collation"."""
+    """As the table in docs/backup.md says, for an index of the option "collation"."""
     site.execute("CREATE TABLE t (a)", f"CREATE INDEX {COMPANION}_a ON t (pg2_en_us(a))", "INSERT INTO t SELECT 'x'")
     assert "cannot write to: t" in site.manage("raft", "backup", site.folder / "a")
     assert "Plain SQLite" not in site.manage("raft", "restore", site.folder / "a", "--into", site.folder / "b")

@@ -32,7 +32,7 @@ def test_migrate_and_test_name_the_migration_and_both_work_after_the_manuals_cha
         done = site.manage(verb, status=1)
         assert ("Traceback" in done.stderr) == (verb == "test")
         assert "the migration shop.0001_restart" in done.stderr and f"Edit {path}" in done.stderr
-    path.write_text(MIGRATION.format(function=block("migrations-reference.md", "skip_ids")))
+    path.write_text(MIGRATION.format(function=block("moving.md", "skip_ids")))
     for verb in ("migrate", "test"):
         site.manage(verb)
 
