@@ -13,7 +13,6 @@ from typing import NamedTuple
 import apsw
 from django.core.management.base import CommandError
 from django.db import DatabaseError
-from django.utils.timezone import get_default_timezone
 
 from ...cache.restores import caches_to_empty, empty_caches
 from ...core.common.encryption import UnusableKey
@@ -53,7 +52,7 @@ def at_least_one(text: str) -> int:
 def moment(text: str) -> datetime:
     """Parse a point in time, for argparse."""
     try:
-        return parse_recovery_target(text, get_default_timezone())
+        return parse_recovery_target(text)
     except ValueError as error:
         raise ArgumentTypeError(str(error)) from error
 

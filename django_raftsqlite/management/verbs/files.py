@@ -11,7 +11,6 @@ from pathlib import Path
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError
 from django.db import DatabaseError
-from django.utils.timezone import get_default_timezone
 
 from ...ops.backups.times import parse_recovery_target
 from ...storage.backend import group_storage
@@ -79,7 +78,7 @@ def _transfer(context: Context, store: Store) -> None:
 
 def _undelete(context: Context, store: Store) -> None:
     try:
-        since = parse_recovery_target(context.options["since"], get_default_timezone())
+        since = parse_recovery_target(context.options["since"])
     except ValueError as error:
         raise CommandError(f"--since: {error}") from error
     outcomes = list(store.undelete(since.timestamp()))

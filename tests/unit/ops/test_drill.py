@@ -9,7 +9,6 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from zoneinfo import ZoneInfo
 
 import pytest
 from django.core.management.base import CommandError
@@ -314,39 +313,31 @@ def test_a_drill_fails_for_an_old_backup(site: StoppedNode) -> None:
         "2026-12-24T08:00:00Z",
         "20261224T080000Z",
         " 2026-12-24t08:00:00z ",
-        "2026-12-24 8:00Z",
+        "2026-12-24 08:00 UTC",
         "2026-12-24 08:00:00.000 UTC",
-        "2026/12/24 9:00 +1",
-        "2026-12-24 09:00:00 +0100",
-        "2026-12-24 3:00 am UTC-05:00",
-        "2026-12-24 09:00 Europe/Berlin",
-        "Thu Dec 24 08:00:00 UTC 2026",
-        "Thu Dec 24 09:00:00 AM CET 2026",
-        "Thu 24 Dec 2026 05:00:00 PM +09",
-        "Thu 24 Dec 08:00:00 GMT 2026",
-        "Thu, 24 Dec 2026 13:30:00 +0530",
-        "December 24, 2026, 8:00 UTC",
-        "Dec. 24, 2026, 5:00 p.m. Asia/Tokyo",
+        "2026-12-24T09:00+01:00",
+        "2026-12-24T08:00:00.000+00:00",
     ],
 )
-def test_a_moment_is_read_as_people_type_it(text: str) -> None:
-    assert parse_recovery_target(text, ZoneInfo("Europe/Berlin")) == datetime(2026, 12, 24, 8, tzinfo=UTC)
+def test_a_moment_is_read_as_the_manual_and_the_commands_write_it(text: str) -> None:
+    assert parse_recovery_target(text) == datetime(2026, 12, 24, 8, tzinfo=UTC)
 
 
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("2026-12-24 18:00", "no offset or time zone"),
-        ("2026-12-24", "no time of day"),
-        ("yesterday", "no time of day"),
-        ("8:00Z", "needs a date"),
-        ("01/02/2026 8:00Z", "needs a date"),
-        ("2026-12-24 18:00 CST", "CST is neither"),
-        ("2026-12-24 18:00 CEST", "CEST is neither"),
-        ("2026-10-25 02:30 Europe/Berlin", "twice"),
-        ("2026-03-29 02:30 Europe/Berlin", "skipped"),
-        ("2026-12-24 18:00 Europe/Atlantis", "no time zone"),
-        ("2026-12-24 18:00 PM UTC", "from 1 to 12"),
+        ("2026-12-24 18:00", "no offset"),
+        ("2026-12-24", "no offset"),
+        ("2026-12-24 UTC", "isoformat"),
+        ("yesterday", "isoformat"),
+        ("8:00Z", "isoformat"),
+        ("01/02/2026 8:00Z", "isoformat"),
+        ("Thu Dec 24 08:00:00 UTC 2026", "isoformat"),
+        ("2026-12-24 18:00 CST", "isoformat"),
+        ("2026-12-24 18:00 Europe/Berlin", "isoformat"),
+        ("2026-12-24 06:00 PM UTC", "isoformat"),
+        ("2026-12-24 03:00 UTC-05:00", "isoformat"),
+        ("2026-12-24 09:00+01:00 UTC", "isoformat"),
         ("2026-02-30 18:00 UTC", "day"),
         ("3 months ago", "not a length of time"),
         ("5 ms ago", "not a length of time"),
@@ -354,10 +345,11 @@ def test_a_moment_is_read_as_people_type_it(text: str) -> None:
 )
 def test_an_unclear_moment_is_refused_with_an_example(text: str, reason: str) -> None:
     with pytest.raises(ValueError, match=f"{reason}.*such as 2026-11-20T14:03:00Z"):
-        parse_recovery_target(text, ZoneInfo("Europe/Berlin"))
+        parse_recovery_target(text)
 
 
 def test_a_moment_may_be_counted_back_from_now() -> None:
     assert [parse_duration(text) for text in ("7200s", "120 mins", "2h", "2 Hours")] == [timedelta(hours=2)] * 4
     before = datetime.now(UTC)
-    assert before <= parse_recovery_target("10 minutes ago") + timedelta(minutes=10) <= datetime.now(UTC)
+    for text in ("10 min ago", "10 minutes ago"):
+        assert before <= parse_recovery_target(text) + timedelta(minutes=10) <= datetime.now(UTC)
