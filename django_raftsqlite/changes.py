@@ -25,6 +25,7 @@ from .backend.migrating import watches
 from .backend.migrating.watches import CHANGES, NEWEST, POSITIONS, WATCHED, Watched, from_json, table_of
 from .core.common.clock import monotonic
 from .core.common.interruptions import is_interruption
+from .core.common.waiting import pause_before
 from .errors import (
     CommitOutcomeUnknown,
     HostLost,
@@ -317,12 +318,11 @@ class _Consumer:
                 with connection.wrap_database_errors:
                     return step()
             except _OUTAGES as error:
-                if monotonic() >= self._deadline:
+                if not pause_before(self._deadline, POLL_SECONDS):
                     raise
                 if said is not type(error):
                     said = type(error)
                     logger.warning("the consumer %r waits for the database: %s", self._name, error)
-            time.sleep(POLL_SECONDS)
 
 
 def _is_held(held: Held) -> bool:

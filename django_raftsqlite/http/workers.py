@@ -15,7 +15,6 @@ import pickle
 import resource
 import signal
 import subprocess
-import sys
 import traceback
 import weakref
 from collections.abc import Callable, Iterator
@@ -33,7 +32,7 @@ from django.utils.module_loading import import_string
 from ..backend.gateway import DatabaseFile, Gateway
 from ..core.common.interruptions import Semaphore, try_acquire
 from ..core.common.memory import trim_heap
-from ..core.common.processes import interpreter
+from ..core.common.processes import arguments_to_call, start_python
 from .limits import (
     MAX_WAIT_SECONDS,
     MOST_MEMORY,
@@ -54,7 +53,6 @@ MOST_LEFT = MOST_MEMORY // 8
 """Bytes of garbage and free heap that tasks may leave before their worker ends. A task's limit comes on top."""
 
 _RESIDENT, _DATA = 1, 5  # fields of statm: see proc(5)
-_START = f"import sys; sys.path[:] = sys.argv[2:]; from {__name__} import serve; serve(int(sys.argv[1]))"
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,13 +77,11 @@ class _Worker:
         for end in (self.pipe, theirs):
             os.set_blocking(end.fileno(), True)  # gevent's sockets do not block, which a Connection cannot handle
         with theirs:
-            # In a session of its own, since Ctrl-C is not meant for it.
-            self.process = subprocess.Popen(  # noqa: S603 - nothing in the command is anybody's input
-                [interpreter(), "-c", _START, str(theirs.fileno()), *map(str, sys.path)],
+            self.process = start_python(
+                arguments_to_call(serve, theirs.fileno()),
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 pass_fds=[theirs.fileno()],
-                start_new_session=True,
             )
         _all.add(self)
 

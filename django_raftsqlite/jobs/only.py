@@ -6,7 +6,6 @@ import os
 import signal
 import struct
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -21,6 +20,8 @@ from django_raftsqlite.backend.gateway.locks import RENEWALS, Held
 from django_raftsqlite.core.common.clock import boottime, monotonic
 from django_raftsqlite.core.exceptions import Error, LockTimeout, NotSupportedError
 
+from ..core.common.processes import start_python
+from ..core.common.waiting import pause_before
 from .leased import FORWARDED, POLL_SECONDS
 
 GUARD = Path(__file__).with_name("leased.py")
@@ -67,12 +68,11 @@ class CommandRunner:
                 except (LockTimeout, NotSupportedError) as error:
                     raise CommandError(str(error), returncode=1) from error
                 except Error as error:
-                    if monotonic() >= deadline:
+                    if not pause_before(deadline, PAUSE_SECONDS):
                         raise CommandError(f"{self._name}: gave up waiting for the cluster: {error}") from error
                     if str(error) != trouble:
                         trouble = str(error)
                         self._tell(f"{self._name}: waiting for the cluster to respond: {error}")
-                    time.sleep(PAUSE_SECONDS)
         except _Stopped:
             pass
         finally:
@@ -94,16 +94,12 @@ class CommandRunner:
         try:
             with self._mutex:
                 self._pipe = write
-            arguments = [sys.executable, str(GUARD), str(read), str(self._lease), repr(held.renewed), *command]
+            arguments = [str(GUARD), str(read), str(self._lease), repr(held.renewed), *command]
             named = self._node.fenced_environment(held)
             if self._verbose:
                 self._tell(f"{self._name}: starting here (token {token})")
-            guard = self._guard = subprocess.Popen(  # noqa: S603 - the user's own command
-                arguments,
-                pass_fds=[read],
-                start_new_session=True,
-                env={**os.environ, **named, "RAFT_TOKEN": str(token)},
-            )
+            environment = {**os.environ, **named, "RAFT_TOKEN": str(token)}
+            guard = self._guard = start_python(arguments, pass_fds=[read], env=environment)
             if self.stopped:
                 guard.send_signal(signal.SIGTERM)
             while (status := guard.poll()) is None:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator, Mapping
 
 from ..backend.configuration.following import port_offset, shifted
 from ..core.common.clock import monotonic
+from ..core.common.waiting import wait_until
 from ..core.exceptions import OperationalError
 from ..core.node.api import Backend
 from ..core.node.status_types import NodeStatus
@@ -82,12 +82,12 @@ def _skip(followers: list[str], first: NodeStatus, verb: str, address: str) -> I
 
 def _wait_for_leaders(nodes: Mapping[str, Backend], timeout: float) -> dict[str, NodeStatus]:
     """Return the statuses once every founded cluster has a leader, or after ``timeout`` seconds."""
-    deadline = monotonic() + timeout
-    while True:
-        statuses = {alias: node.status() for alias, node in nodes.items()}
-        if monotonic() >= deadline or all(map(has_leader, filter(has_begun, statuses.values()))):
-            return statuses
-        time.sleep(POLL)
+    return wait_until(
+        lambda: {alias: node.status() for alias, node in nodes.items()},
+        monotonic() + timeout,
+        every=POLL,
+        accept=lambda statuses: all(has_leader(status) for status in statuses.values() if has_begun(status)),
+    )
 
 
 def _obstacle(status: NodeStatus, verb: str, address: str) -> str | None:

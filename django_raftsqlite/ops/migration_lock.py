@@ -6,7 +6,6 @@ The wrappers leave other backends and test databases alone.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
@@ -25,6 +24,7 @@ from ..backend.gateway import gateway
 from ..backend.gateway.connections import fenced, has_node
 from ..backend.migrating.advice import warn
 from ..core.common.clock import monotonic
+from ..core.common.waiting import pause_before
 from ..errors import CommitOutcomeUnknown, HostLost, LeaseTimeout, LockTimeout, Unavailable
 from ..locks import Held, lock
 
@@ -146,7 +146,7 @@ def _take_lock(stack: ExitStack, connection: Any, wait: float, say_waiting: Call
         except (LockTimeout, LeaseTimeout, CommitOutcomeUnknown, HostLost, Unavailable) as error:
             if isinstance(error, Unavailable) and error.reason != "too slow":
                 return Turn(no_leader=str(error))
-            if not monotonic() < deadline:
+            if not pause_before(deadline, POLL_SECONDS):
                 raise CommandError(
                     f"Nothing was migrated after a wait of {wait:g} s: {error}. Try again, or raise --lock-wait."
                 ) from error
@@ -156,7 +156,6 @@ def _take_lock(stack: ExitStack, connection: Any, wait: float, say_waiting: Call
         if not has_waited:
             say_waiting()
         has_waited = True
-        time.sleep(POLL_SECONDS)
 
 
 @contextmanager

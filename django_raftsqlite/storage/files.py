@@ -10,7 +10,6 @@ import logging
 import os
 import random
 import tempfile
-import time
 from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import IO, Any, NoReturn, Self
@@ -18,6 +17,7 @@ from typing import IO, Any, NoReturn, Self
 from django.core.files import File
 
 from ..core.common.clock import monotonic
+from ..core.common.waiting import pause_before
 from .store import CHUNK, Entry, FileChanged, Store
 
 logger = logging.getLogger("django_raftsqlite.storage")
@@ -123,9 +123,9 @@ class Draft(io.BufferedRandom):
                 store.save(self._name, pieces, size=size + end - start, rename=self._refuse, replaces=present)
                 return
             except FileChanged:
-                if monotonic() >= deadline:
+                pause = random.uniform(0, monotonic() - began)  # so that the same writers do not collide again
+                if not pause_before(deadline, pause):
                     raise
-                time.sleep(random.uniform(0, monotonic() - began))  # so that the same writers do not collide again
 
     def _refuse(self) -> NoReturn:
         if self._kind == "x":

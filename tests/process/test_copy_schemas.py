@@ -183,10 +183,10 @@ def test_a_replica_is_refused_while_it_is_behind_and_catches_up_while_the_copy_w
     pg(site, "VACUUM arriving_refund")
     pg(site, "SET synchronous_commit = on; INSERT INTO arriving_refund (text) VALUES ('late')")
     words = IN.replace("pg", "replica")
-    impatient = "with mock.patch.object(engines, 'monotonic', side_effect=[0, 1e9]):"
+    impatient = "with mock.patch.object(engines, 'monotonic', return_value=-1e9):"
     assert "replica that is behind" in site(f"{impatient} ended = raft({words.split()})", "ended[1]")
     resume = "lambda _: sql('replica', 'SELECT pg_wal_replay_resume()')"
-    resuming = f"with mock.patch.object(engines, 'time', sleep={resume}):"
+    resuming = f"with mock.patch('django_raftsqlite.core.common.waiting.time', sleep={resume}):"
     status, said = site(f"{resuming} ended = raft({words.split()})", "ended")
     assert status == 0 and "waiting for the replica" in said and "replica is a replica" in said, said
     assert_equal(site)

@@ -12,7 +12,7 @@ import subprocess
 import sys
 
 from ...core.common.clock import boottime
-from ...core.common.processes import is_suspended
+from ...core.common.processes import arguments_to_call, is_suspended, start_python
 from ...core.exceptions import Error
 from ...core.node.api import NodeConfig
 from ...core.node.registry import open_node
@@ -24,7 +24,6 @@ LATE = 1.25 / RENEWALS
 STARTUP_SECONDS = 30.0
 """The maximum number of seconds to wait for the keeper process to start."""
 _RENEWED = struct.Struct("d")
-_MAIN = f"import sys; sys.path[:] = sys.argv[1:]; from {__name__} import main; main()"
 
 
 class Keeper:
@@ -35,12 +34,8 @@ class Keeper:
     """
 
     def __init__(self, config: NodeConfig, held: Held) -> None:
-        self._process = subprocess.Popen(  # noqa: S603 - this interpreter
-            [sys.executable, "-c", _MAIN, *map(str, sys.path)],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            start_new_session=True,
-            bufsize=0,
+        self._process = start_python(
+            arguments_to_call(main), stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0
         )
         assert self._process.stdin is not None
         self._pipe = self._process.stdin

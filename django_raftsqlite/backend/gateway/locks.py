@@ -9,7 +9,6 @@ import contextlib
 import logging
 import os
 import threading
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import NoReturn
@@ -17,6 +16,7 @@ from typing import NoReturn
 from ...core.common.clock import boottime, monotonic
 from ...core.common.interruptions import Event
 from ...core.common.shortages import outlives_shortages, start_thread
+from ...core.common.waiting import pause_before
 from ...core.driver.errors import borrowed, from_statement
 from ...core.exceptions import CommitOutcomeUnknown, Error, LeaseTimeout, LockLost, LockTimeout, Unavailable
 from ...core.node.api import Node
@@ -166,7 +166,7 @@ class Held:
                 with contextlib.suppress(Unavailable):
                     _send(self._node, release, left)
                     return
-                time.sleep(RETRY_SECONDS)
+                pause_before(deadline, RETRY_SECONDS)
 
     def _until_due(self) -> float:
         return max(self.renewed + self.lease / RENEWALS - boottime(), 0.0)

@@ -19,6 +19,7 @@ from typing import NamedTuple
 from ...core.common.clock import monotonic
 from ...core.common.interruptions import Future
 from ...core.common.shortages import outlives_shortages
+from ...core.common.waiting import pause_before
 from ...core.exceptions import Error, HostLost, IntegrityError, Unavailable
 from ...core.node.api import Backend, NodeConfig
 from ...core.node.attach.client import AttachedNode
@@ -88,9 +89,8 @@ class Relay:
                 again = [] if host is self._host else [batch.statements for batch in self.unsettled()]
                 self._call(host, [*again, *new], wait=False)
             except HostLost as error:
-                if monotonic() >= deadline:
+                if not pause_before(deadline, RETRY_SECONDS):
                     raise Unavailable(f"the write was not sent: {error}", "too slow") from error
-                time.sleep(RETRY_SECONDS)
             else:
                 with self._mutex:
                     self._host = host

@@ -8,7 +8,6 @@ import select
 import signal
 import socket
 import subprocess
-import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -17,6 +16,7 @@ from pathlib import Path
 from typing import IO
 
 from ...core.common.clock import monotonic
+from ...core.common.processes import start_command, start_python
 from . import process_group
 
 GUARD = Path(str(files("django_raftsqlite.management") / "guard.py"))
@@ -75,14 +75,12 @@ class Child:
         os.set_blocking(self.output.fileno(), False)
 
     def _spawn(self) -> subprocess.Popen[bytes]:
-        return subprocess.Popen(  # noqa: S603 - the project's own commands
-            [sys.executable, str(GUARD), *self.program.arguments],
+        return start_python(
+            [str(GUARD), *self.program.arguments],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             env={**os.environ, "PYTHONUNBUFFERED": "1", **self.program.environment},
-            # Ctrl-C in the terminal reaches the parent only, which then stops its children in its own way.
-            start_new_session=True,
         )
 
     @property
@@ -144,24 +142,22 @@ class ServiceChild(Child):
         self.signalled = math.inf  # when the child got SIGTERM, by the monotonic clock
 
     def _spawn(self) -> subprocess.Popen[bytes]:
-        process = subprocess.Popen(  # noqa: S603 - the operator's own command
+        process = start_command(
             self.program.arguments,
             stdin=subprocess.DEVNULL,
             stderr=subprocess.PIPE,
             env=self.program.environment,
-            start_new_session=True,
         )
         # When memory runs out, Linux should kill a child rather than the nodes.
         with suppress(OSError):
             score = int(Path("/proc/self/oom_score_adj").read_text()) + OOM_SCORE
             Path(f"/proc/{process.pid}/oom_score_adj").write_text(str(min(score, 1000)))
         try:
-            self._watchdog = subprocess.Popen(  # noqa: S603
+            self._watchdog = start_command(
                 ["/bin/sh", "-c", WATCHDOG, "watchdog", str(process.pid)],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
-                start_new_session=True,
             )
         except OSError:
             with process:

@@ -16,6 +16,7 @@ from typing import Any
 from django.core.management.base import CommandError
 
 from ...core.common.clock import monotonic
+from ...core.common.waiting import pause_before
 from ...core.node.api import NodeConfig
 from .served import Outcome
 
@@ -119,9 +120,8 @@ def _wait(config: NodeConfig, pid: int, what: str, timeout: float, done: Callabl
     while not done(state := _read(path)):
         if not _is_locked(path) or state.get("pid", pid) != pid:
             raise CommandError(f"raft serve has ended during the {what}")
-        if monotonic() > deadline:
+        if not pause_before(deadline, POLL_SECONDS):
             raise CommandError(f"raft serve has not finished the {what} after {timeout:g} s")
-        time.sleep(POLL_SECONDS)
     return state
 
 

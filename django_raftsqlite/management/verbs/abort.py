@@ -4,11 +4,10 @@
 
 from __future__ import annotations
 
-import time
-
 from django.core.management.base import CommandError
 
 from ...core.common.clock import monotonic
+from ...core.common.waiting import pause_before
 from ...core.node.attach.client import AttachedNode
 from ...core.node.start.recovery import refusal
 from ...core.node.status_types import UndecidedStatus
@@ -72,10 +71,9 @@ def _counted(node: AttachedNode, timeout: float) -> UndecidedStatus:
             raise CommandError(undecided["text"])
         if "later_writes" in undecided:
             return undecided
-        if monotonic() > deadline:
+        if not pause_before(deadline, POLL_SECONDS):
             raise CommandError(
                 f"{undecided['text']}.\n\nNothing was done, because the writes after that request were not counted "
                 f"within {timeout:g} s. That needs a leader, and so a majority of the voters: see `manage.py raft "
                 "status`. If the log is long, the node is still counting: try again."
             )
-        time.sleep(POLL_SECONDS)

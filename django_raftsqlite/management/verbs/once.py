@@ -21,6 +21,7 @@ from django.db import connections
 from ...backend.gateway import ENTRY_TIME, OwnTable
 from ...backend.gateway.connections import serializable
 from ...core.common.clock import monotonic
+from ...core.common.waiting import pause_before
 from ...core.common.wording import seconds
 from ...errors import CommitOutcomeUnknown, LeaseTimeout, LockLost, TransactionConflict, Unavailable
 from ...jobs.only import PAUSE_SECONDS
@@ -182,6 +183,5 @@ def _record(held: Held, alias: str, name: str, run: Run) -> None:
                 )
             return
         except (CommitOutcomeUnknown, LeaseTimeout, TransactionConflict, Unavailable) as error:
-            if monotonic() > give_up:
+            if not pause_before(give_up, PAUSE_SECONDS):
                 raise CommandError(f"{name}: the run could not be recorded: {error}") from error
-            time.sleep(PAUSE_SECONDS)

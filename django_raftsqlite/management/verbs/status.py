@@ -20,6 +20,7 @@ from ...backend.configuration.following import with_followers
 from ...backend.migrating.watches import read_consumers
 from ...backend.nodes import aliases
 from ...core.common.clock import monotonic
+from ...core.common.waiting import pause_before
 from ...core.node.status_types import NodeStatus
 from ...jobs.worker import PREFIX
 from ...ops.checks.compatibility import mismatches
@@ -72,7 +73,7 @@ def run(context: Context) -> None:
         with suppress(CommandError):  # meanwhile, an election may have begun, or the host may have changed
             if _show(context, only_if_writable=True):
                 return
-        time.sleep(WAIT_POLL_SECONDS)
+        pause_before(deadline, WAIT_POLL_SECONDS)
     if context.options["watch"]:
         _watch(context)
     elif not _show(context):
@@ -158,10 +159,9 @@ def _wait(context: Context, deadline: float, *, excused: bool) -> None:
             missing = _explain(found[0], status)
         except CommandError as error:
             missing = str(error)
-        if monotonic() > deadline:
+        if not pause_before(deadline, WAIT_POLL_SECONDS):
             timeout = context.options["wait"]
             raise CommandError(f"{context.config.address} is not ready after {timeout:g} s: {missing}")
-        time.sleep(WAIT_POLL_SECONDS)
 
 
 def _explain(obstacle: Obstacle, status: NodeStatus) -> str:

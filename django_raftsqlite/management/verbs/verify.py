@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import json
 import sys
-import time
 
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError
 
 from ...core.common.clock import monotonic
+from ...core.common.waiting import wait_until
 from ...core.node.status_types import VerificationStatus
 from ..arguments import Verbs, add_database, add_format, add_timeout
 from ..context import Context, command_errors
@@ -63,8 +63,9 @@ def _verify(context: Context) -> Found:
         verification = node.verify(timeout=context.config.timeout)
         deadline = monotonic() + context.options["timeout"]
         seen: dict[str, VerificationStatus] = {}
-        while True:
-            found = outcome_of(verification, node.status()["members"], seen)
-            if found.complete or monotonic() > deadline:
-                return found
-            time.sleep(POLL_SECONDS)
+        return wait_until(
+            lambda: outcome_of(verification, node.status()["members"], seen),
+            deadline,
+            every=POLL_SECONDS,
+            accept=lambda found: found.complete,
+        )

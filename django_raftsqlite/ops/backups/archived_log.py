@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import closing, suppress
@@ -14,6 +13,7 @@ from typing import NamedTuple
 
 from ...core.common.clock import monotonic
 from ...core.common.encryption import MAGIC, NO_KEY, KeyFile, UnusableKey
+from ...core.common.waiting import wait_until
 from ...core.node.api import ArchiveConfig, NodeConfig
 from ...core.node.log.archive_keys import TURNED_OFF, holds_encrypted, marks_of
 from ...core.node.log.archive_segments import (
@@ -115,10 +115,7 @@ class Log:
 
     def wait(self, enough: Callable[[End], bool], timeout: float, *, intact: bool = False) -> End:
         """Return the :meth:`end`, as soon as that is ``enough`` or ``timeout`` seconds have passed."""
-        deadline = monotonic() + timeout
-        while not enough(end := self.end(intact=intact)) and monotonic() < deadline:
-            time.sleep(POLL_SECONDS)
-        return end
+        return wait_until(lambda: self.end(intact=intact), monotonic() + timeout, every=POLL_SECONDS, accept=enough)
 
     def is_unwritten(self, limit: int) -> bool | None:
         """Return whether nothing was written from the archive's beginning until the clock ``limit``, if it shows."""

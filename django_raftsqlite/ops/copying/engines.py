@@ -5,7 +5,6 @@ from __future__ import annotations
 import io
 import re
 import sys
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta, tzinfo
@@ -17,6 +16,7 @@ import apsw
 from django.db import IntegrityError
 
 from ...core.common.clock import monotonic
+from ...core.common.waiting import wait_until
 from ...core.sqlite.service_tables import DERIVED, INVERTED
 from ...core.sqlite.tables import PREFIX
 from ...core.sqlite.text import quoted
@@ -209,10 +209,8 @@ class Postgresql:
         behind, deadline = "SELECT pg_last_wal_replay_lsn() < %s::pg_lsn", monotonic() + self._timeout
         if self.run(behind, received)[0][0]:
             say(f"waiting for the replica {self.alias} to replay what it has received")
-        while self.run(behind, received)[0][0]:
-            if monotonic() > deadline:
-                raise CopyFailed(f"{self.alias} is a replica that is behind. Use its primary, or raise --timeout")
-            time.sleep(POLL_SECONDS)
+        if not wait_until(lambda: not self.run(behind, received)[0][0], deadline, every=POLL_SECONDS):
+            raise CopyFailed(f"{self.alias} is a replica that is behind. Use its primary, or raise --timeout")
 
     def _select_sql(self, table: str, columns: Sequence[str]) -> str:
         values = (

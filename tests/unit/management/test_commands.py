@@ -445,7 +445,9 @@ def test_status_waits_again_if_the_node_loses_its_leader_or_host_after_the_wait(
 
 def test_status_fails_at_the_deadline_if_a_node_that_was_ready_stays_without_a_leader(monkeypatch: Any) -> None:
     _ready_and_then({"leader": None}, monkeypatch=monkeypatch)
-    monkeypatch.setattr(f"{VERBS}.status.monotonic", count().__next__)
+    seconds = count()
+    for module in (f"{VERBS}.status", "django_raftsqlite.core.common.waiting"):
+        monkeypatch.setattr(f"{module}.monotonic", seconds.__next__)
     with pytest.raises(CommandError, match="is not ready after 20 s: it cannot reach a leader"):
         shown("status", "--wait", "20")
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator
 from typing import Any, Final, TypeVar
 
@@ -12,6 +11,7 @@ from django.db import Error
 
 from ....core.common.clock import monotonic
 from ....core.common.progress import Progress
+from ....core.common.waiting import pause_before
 from ....core.exceptions import TransactionConflict
 from ...gateway import Gateway
 from ...gateway.batches import OUTAGES
@@ -88,9 +88,8 @@ def _retried(work: Callable[[], T]) -> T:
         try:
             return work()
         except (TransactionConflict, *OUTAGES):
-            if monotonic() >= deadline:
+            if not pause_before(deadline, RETRY_SECONDS):
                 raise
-            time.sleep(RETRY_SECONDS)
 
 
 def findings(connection: Any) -> Iterator[str]:

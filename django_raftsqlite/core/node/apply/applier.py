@@ -21,6 +21,7 @@ from ...common.clock import monotonic
 from ...common.memory import HeapTrimmer
 from ...common.priority import PRIORITY
 from ...common.shortages import PAUSE_SECONDS, is_shortage, log_shortage, start_thread
+from ...common.waiting import pause_before
 from ...raft.storage.abort_records import Verdict
 from ...sqlite.determinism.connections import Snapshot
 from ...sqlite.entry import Base, Outcome, RequestId
@@ -808,9 +809,8 @@ class Applier:
                     return outcomes
             except NodeFault as fault:
                 overruled = self.verdicts.get(index) != self._verdict
-                if not fault.retry or monotonic() > give_up or self.closing or overruled:
+                if not fault.retry or self.closing or overruled or not pause_before(give_up, 0.01):
                     raise
-                time.sleep(0.01)
 
 
 def _positions(aborts: Mapping[int, Abort]) -> set[int]:

@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from ...common.interruptions import InternalTimeoutError, raise_if_interruption
-from ...common.processes import interpreter
+from ...common.processes import start_python
 from .. import matcher
 
 TIMEOUT_SECONDS: Final = 5.0
@@ -182,12 +182,9 @@ class _Process:
 
     def __init__(self) -> None:
         """Start the process. Raises OSError."""
-        command = [interpreter(), "-I", "-S", "-c", _MATCHER, matcher.__file__]  # the path is for `ps`
-        # A new session shields the helper from Ctrl-C. The pipes are unbuffered, because a fork may copy a buffer's
-        # lock.
-        self.popen = subprocess.Popen(  # noqa: S603 - the command contains no user input
-            command, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
-        )
+        arguments = ["-I", "-S", "-c", _MATCHER, matcher.__file__]  # the path is for `ps`
+        # The pipes are unbuffered, because a fork may copy a buffer's lock.
+        self.popen = start_python(arguments, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         assert self.popen.stdin is not None
         assert self.popen.stdout is not None
         self.input, self.output = self.popen.stdin, self.popen.stdout
