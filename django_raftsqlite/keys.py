@@ -286,7 +286,7 @@ def to_json(values: Mapping[str, Any]) -> str:
     return json.dumps(values, ensure_ascii=False)
 
 
-def from_json(data: bytes) -> dict[str, Any]:
+def from_json(data: str | bytes) -> dict[str, Any]:
     """The inverse of :func:`to_json`. Raises ValueError."""
     try:
         values = json.loads(data)

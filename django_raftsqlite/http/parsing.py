@@ -9,6 +9,7 @@ from dataclasses import dataclass, fields
 from typing import Any, Literal, NamedTuple
 
 from ..backend.gateway import SeenState, SQLiteValue
+from ..core.common.decoding import NotUtf8, decode
 from ..core.sqlite.text import statements, tokens, traits, without_comments
 from .limits import MOST_LISTS, MOST_STATEMENTS, Refused
 
@@ -109,9 +110,9 @@ def parse_statements(body: bytes, content_type: str, *, may_be_empty: bool = Fal
     """
     if content_type.partition(";")[0].strip().lower() == "text/plain":
         try:
-            return [checked(ClientStatement(body.decode("utf-8-sig")))]
-        except UnicodeDecodeError:
-            raise BadRequest("the body is not UTF-8") from None
+            return [checked(ClientStatement(decode(body)))]
+        except NotUtf8 as error:
+            raise BadRequest(f"the body cannot be read: {error}") from None
     if body.count(b"[") + body.count(b"{") > MOST_LISTS:
         raise BadRequest(f"there are more than {MOST_LISTS} lists and objects: send them in several requests")
     try:

@@ -14,12 +14,12 @@ from typing import NamedTuple
 import apsw
 
 from ..backend.gateway import DatabaseFile, Gateway, from_reader
-from ..core.common.files import text_of
+from ..core.common.decoding import NotUtf8, decode
 from ..core.sqlite.text import statements, tokens, traits
 from ..ops.backups.taking import scratch_folder
 from .dumps import dump
 from .limits import MAX_READ_SECONDS, MOST_BODY, Refused
-from .parsing import BadRequest, ClientStatement, checked
+from .parsing import BadRequest, ClientStatement
 from .statements import Rules
 from .workers import Allowed, in_worker
 
@@ -41,9 +41,9 @@ class Script(NamedTuple):
 def read_script(node: Gateway, body: bytes) -> Script:
     """Parse a script. Raises BadRequest if it is not text, and Refused if it cannot be run faithfully."""
     try:
-        text = checked(ClientStatement(text_of(body))).sql
-    except UnicodeError:
-        raise BadRequest("the body is neither a SQLite file nor text in UTF-8 or UTF-16") from None
+        text = decode(body)
+    except NotUtf8 as error:
+        raise BadRequest(f"the body is no SQLite file, and {error}") from None
     found = list(statements(text))
     if ("writable_schema", True) in map(_switch, found):
         found = _dumped_again(node, found)

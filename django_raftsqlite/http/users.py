@@ -23,6 +23,7 @@ from django.contrib.auth.hashers import BCryptPasswordHasher, check_password, id
 from django.http.request import HttpRequest, split_domain_port, validate_host
 
 from ..core.common.clock import monotonic
+from ..core.common.decoding import NotUtf8, decode
 from ..core.common.interruptions import Event, Semaphore, try_acquire
 
 logger = logging.getLogger("django_raftsqlite.http")
@@ -210,9 +211,9 @@ def _read(path: Path) -> bytes:
 def _parse(content: bytes, path: Path) -> dict[str, User]:
     """Parse a users file, and return the users by name. Raises UsersFault."""
     try:
-        found = json.loads(content)
-    except UnicodeDecodeError as error:
-        raise UsersFault(f"the users file {path} has an unknown encoding: save it as UTF-8") from error
+        found = json.loads(decode(content))
+    except NotUtf8 as error:
+        raise UsersFault(f"the users file {path} cannot be read: {error}") from error
     except ValueError as error:
         raise UsersFault(f"the users file {path} is not valid JSON: {error}") from error
     if not isinstance(found, list) or not all(isinstance(each, dict) for each in found):

@@ -14,7 +14,7 @@ from pathlib import Path
 from django.core.exceptions import SuspiciousFileOperation
 
 from ..backend.web.shared_folders import MARKS
-from ..core.common.files import sync_descriptor
+from ..core.common.files import replacing, sync_descriptor
 from ..core.common.progress import Progress
 from .store import CHUNK, Entry, FileTooLarge, Store, clean_name
 
@@ -114,9 +114,7 @@ class Transfer:
         if path.exists() and not self._may_replace(path, entry):
             return False
         path.parent.mkdir(parents=True, exist_ok=True)
-        partial_file = path.with_name(f".{entry.id:x}.part")
-        partial_file.unlink(missing_ok=True)  # left by an export that was killed
-        try:
+        with replacing(path, draft=path.with_name(f".{entry.id:x}.part")) as partial_file:
             with partial_file.open("xb") as file:
                 file.writelines(self.store.read(entry, 0, entry.size))
                 file.flush()
@@ -124,9 +122,6 @@ class Transfer:
             if not _equals(partial_file, entry):
                 raise OSError("its content does not match its checksum. Run `manage.py raft verify` on its database")
             os.utime(partial_file, (entry.modified, entry.modified))
-            partial_file.replace(path)
-        finally:
-            partial_file.unlink(missing_ok=True)
         return True
 
     def _may_replace(self, path: Path, entry: Entry) -> bool:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from django_raftsqlite.core.raft.config import RaftConfig
+from django_raftsqlite.core.raft.net.certificates import tls_context
 from tests.support.drivers import free_addresses
 from tests.support.endpoints import (
     SECRET,
@@ -24,6 +26,8 @@ from tests.support.endpoints import (
 )
 
 pytestmark = pytest.mark.quick
+
+FILES = ("certificate", "key", "authority")
 
 
 class Certificates:
@@ -66,23 +70,27 @@ def test_members_with_certificates_talk(cluster: Certificates) -> None:
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("lacks_memfd", [False, True])
-def test_files_that_an_editor_saved_with_a_mark_are_the_same(
-    cluster: Certificates, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lacks_memfd: bool
-) -> None:
-    """With the byte-order mark of UTF-8, or in UTF-16, as Windows saves text. conda-forge's Python lacks memfd."""
-    if lacks_memfd:
-        monkeypatch.delattr("os.memfd_create", raising=False)
-    marked = []
-    for number, encoding in enumerate(("utf-8-sig", "utf-16")):
-        config = cluster.configs[number]
-        files = {}
-        for field in ("certificate", "key", "authority"):
-            path = config.authority[0] if field == "authority" else getattr(config, field)
-            copy = tmp_path / f"{field}-{encoding}.pem"
-            copy.write_text(path.read_text(), encoding=encoding)
-            files[field] = (copy,) if field == "authority" else copy
-        marked.append(replace(config, **files))
+def saved_again(config: RaftConfig, fields: Iterable[str], encoding: str) -> RaftConfig:
+    """Return the configuration with copies of some of its files, which have the line ends of Windows."""
+    files = {}
+    for field in fields:
+        path = config.authority[0] if field == "authority" else getattr(config, field)
+        copy = path.with_name(f"{field}-{encoding}.pem")
+        copy.write_text(path.read_text(), encoding=encoding, newline="\r\n")
+        files[field] = (copy,) if field == "authority" else copy
+    return replace(config, **files)
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le"])
+@pytest.mark.parametrize("field", FILES)
+def test_a_file_in_another_encoding_is_named(tmp_path: Path, field: str, encoding: str) -> None:
+    config = saved_again(Certificates(tmp_path, secret=None).configs[0], [field], encoding)
+    with pytest.raises(OSError, match=f"{field}-{encoding}.pem is no PEM file: .*Save it as UTF-8"):
+        tls_context(config, server=True)
+
+
+def test_files_may_have_a_byte_order_mark_and_the_line_ends_of_windows(cluster: Certificates) -> None:
+    marked = [saved_again(cluster.configs[0], FILES, "utf-8-sig"), saved_again(cluster.configs[1], FILES, "utf-8")]
 
     async def main() -> None:
         async with Endpoint(marked[0]) as one, Endpoint(marked[1]) as two:

@@ -12,8 +12,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from ...core.common import files
 from ...core.common.addresses import is_loopback, parse_address
+from ...core.common.decoding import decode
 from ...core.common.interruptions import raise_if_interruption
 from ...core.common.wording import kind, suggest
 from ...core.node.api import TLSFiles
@@ -161,10 +161,8 @@ class Secrets:
                 data = file.read(SECRET_LARGEST + 1)
             if len(data) > SECRET_LARGEST:
                 raise ValueError(f"it is larger than {SECRET_LARGEST} bytes")
-            self._take(where, files.text_of(data).strip(), f"is {str(path)!r}, which ")
+            self._take(where, decode(data).strip(), f"is {str(path)!r}, which ")
             return
-        except UnicodeError:
-            reason = "it is not text in UTF-8"  # the error's own text quotes the file
         except OSError as error:
             raise_if_interruption(error)
             reason = error.strerror or type(error).__name__

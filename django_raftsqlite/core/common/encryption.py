@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from .files import text_of
+from .decoding import decode
 
 MAGIC = b"age-encryption.org/"
 OPTION = 'OPTIONS["archive"]["key"]'
@@ -56,9 +56,9 @@ class KeyFile:
             if not once and self.path.exists() and not self.path.is_file():
                 raise self._unusable("is not a regular file")
             with self.path.open("rb") as file:
-                loaded = KeyFile(self.path, text_of(file.read(LARGEST_KEY_FILE)))
-        except (OSError, ValueError) as error:  # the text of a decoding error quotes the file
-            raise self._unusable(f"cannot be read: {getattr(error, 'strerror', 'it is not text')}") from None
+                loaded = KeyFile(self.path, decode(file.read(LARGEST_KEY_FILE)))
+        except (OSError, ValueError) as error:
+            raise self._unusable(f"cannot be read: {getattr(error, 'strerror', error)}") from None
         loaded.public_keys()
         return loaded
 

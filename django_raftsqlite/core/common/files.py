@@ -1,13 +1,14 @@
-"""Files that have their mode from the beginning, and are on the disk when they are said to be; text from editors."""
+"""Files that have their mode from the beginning, and are on the disk when they are said to be."""
 
 from __future__ import annotations
 
-import codecs
 import errno
 import fcntl
 import os
 import re
 import stat
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from .interruptions import suppress
@@ -65,6 +66,22 @@ def sync(path: Path) -> None:
         os.close(descriptor)
 
 
+@contextmanager
+def replacing(path: Path, *, draft: Path) -> Iterator[Path]:
+    """Yield the free name ``draft`` for the block to write, and then rename that file to ``path``. Raises OSError.
+
+    If anything fails, ``path`` stays as it was, and the draft is removed. Syncing is the caller's matter.
+    """
+    draft.unlink(missing_ok=True)  # left by a killed process, perhaps of another user
+    try:
+        yield draft
+        draft.replace(path)
+    except BaseException:
+        with suppress(OSError):
+            draft.unlink()
+        raise
+
+
 def put(path: Path, text: str, *, durable: bool, mode: int | None = None, shared: bool = False) -> None:
     """Put a small file into a node's folder, or in the place of the one there: all of it, or nothing. Raises OSError.
 
@@ -73,14 +90,12 @@ def put(path: Path, text: str, *, durable: bool, mode: int | None = None, shared
     ``shared``: several processes may write it at the same time.
     """
     draft = path.with_suffix(f".{os.getpid()}" if shared else ".new")
-    draft.unlink(missing_ok=True)  # of another user, it could not be given a mode
     mode = path.parent.stat().st_mode & 0o666 if mode is None else mode
-    with os.fdopen(create(draft, mode), "w") as file:
+    with replacing(path, draft=draft), os.fdopen(create(draft, mode), "w") as file:
         file.write(text)
         if durable:
             file.flush()
             sync_descriptor(file.fileno())
-    draft.replace(path)
 
 
 def real_path(path: str | os.PathLike[str]) -> Path:
@@ -112,7 +127,7 @@ def hide_from_git(folder: Path) -> None:
     """Give a folder a .gitignore that covers all of it, unless it has one. A failure is left to the next call."""
     with suppress(OSError):
         if not (path := folder / ".gitignore").exists() or not path.stat().st_size:
-            put(path, "*\n", durable=False)
+            put(path, "*\n", durable=False, shared=True)
 
 
 def is_mount_point(path: Path) -> bool:
@@ -121,14 +136,3 @@ def is_mount_point(path: Path) -> bool:
     with suppress(OSError):
         return any(line.split(b" ")[4:5] == [name] for line in Path("/proc/self/mountinfo").read_bytes().split(b"\n"))
     return False
-
-
-_MARKS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}
-
-
-def text_of(data: bytes) -> str:
-    """The text of a file that an editor saved: in UTF-8, or in what its byte-order mark says. Raises UnicodeError."""
-    for mark, encoding in _MARKS.items():
-        if data.startswith(mark):
-            return data.decode(encoding)
-    return data.decode()

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Unpack
 
-from .commands import STAGE, sync
+from .commands import STAGE, Failure, sync
 from .state import State
 
 
@@ -44,9 +44,15 @@ def digest_of(path: Path) -> str | None:
 
 
 def text_of(path: Path) -> str:
-    """Return the text of a file as an editor may have saved it, or an empty text if there is no such file."""
+    """Return the text of a file in UTF-8, or an empty text if there is no such file. Raises Failure."""
     data = path.read_bytes() if path.exists() else b""
-    text = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig", "surrogateescape")
+    if b"\0" in data:  # UTF-16 without a byte-order mark can be valid UTF-8
+        raise Failure(f"{path} has null bytes, as UTF-16 does: save the file as UTF-8")
+    try:
+        text = data.decode("utf-8-sig")
+    except UnicodeDecodeError as error:
+        line = error.object.count(b"\n", 0, error.start) + 1
+        raise Failure(f"{path}, line {line}, has another encoding: save the file as UTF-8") from None
     return "".join(f"{line}\n" for line in re.split(r"\r\n?|\n", text.rstrip("\r\n")) if text)
 
 
@@ -67,11 +73,10 @@ class Files:
     def save(self, **changes: Unpack[State]) -> None:
         """Change the state, durably."""
         self.state |= changes
-        with (STAGE / "state.new").open("w") as file:
+        with self._replacing(STAGE / "state.json") as draft, draft.open("w") as file:
             json.dump(self.state, file)
             file.flush()
             os.fsync(file.fileno())
-        (STAGE / "state.new").replace(STAGE / "state.json")
 
     def changes(self, wanted: dict[Path, File]) -> dict[Path, File | None]:
         """Return the paths that have to change. None marks a file that only an earlier deploy shipped."""
@@ -92,7 +97,7 @@ class Files:
             return False
         if file is not None and isinstance(file.content, bytes):
             before, now = lines_of(self.state["texts"].get(name, "")), lines_of(text_of(path))
-            new = lines_of(file.content.decode(errors="surrogateescape"))
+            new = lines_of(file.content.decode())
             return not (now - before <= new and (before - now).isdisjoint(new))
         return bool(self.state["files"])  # before the first deploy, the files came by plain rsync
 

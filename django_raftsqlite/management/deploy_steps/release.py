@@ -73,7 +73,7 @@ class Release:
             **self._credentials(),
             self.project / "venv": File(self._state["venv"]),
             self.environment: File(variables.encode(), 0o600),
-            self.unit: File(text_of(self.staged_unit).encode(errors="surrogateescape")),
+            self.unit: File(text_of(self.staged_unit).encode()),
             self.manage: File(MANAGE.format(name=self._name).encode(), 0o755),
             self.marker: File("{number} {id} {finished}\n".format_map(self._state).encode()),
         }

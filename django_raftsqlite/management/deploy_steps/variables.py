@@ -43,8 +43,8 @@ def _doubt(line: re.Match[str]) -> str | None:
     unescaped = ESCAPE.sub(" ", quoted) if quoted[:1] == '"' else plain
     if line["other"]:
         return "write NAME=value, with quotes around the whole value or none"
-    if re.search("[\0\ufeff\udc80-\udcff]", plain + quoted):
-        return "save the file as UTF-8"
+    if "\ufeff" in plain + quoted:
+        return "delete the invisible byte-order mark in this value"
     if re.search(r"\s#", plain):
         return "move the comment to a line of its own, or put the value in single quotes"
     if "\\" in plain or re.search(r"\\[nrt']|\$\{\w+(\}|:-)", unescaped):

@@ -14,6 +14,7 @@ from pathlib import Path
 from django.core.management.base import CommandError
 
 from ...core.common import files
+from ...core.common.decoding import NotUtf8, decode
 from ...core.common.encryption import KeyFile, UnusableKey, new_key
 from .certificates import AUTHORITY_DAYS, MEMBER_DAYS, file_stem, init_authority, issue_certificate
 from .site_plan import BACKUP_KEY, Plan, checked_host
@@ -33,7 +34,7 @@ class SiteFolder:
         self._digests: dict[str, str] = {}
         self._undo = ExitStack()
         try:
-            record = json.loads(files.text_of((path / RECORD).read_bytes()))
+            record = json.loads(decode((path / RECORD).read_bytes()))
             self.plan = Plan(
                 record["name"],
                 record["archive"],
@@ -52,6 +53,8 @@ class SiteFolder:
             raise CommandError(
                 f"{path} cannot be used: {error.strerror}. Name another directory with --dir."
             ) from error
+        except NotUtf8 as error:
+            raise CommandError(f"{path / RECORD} cannot be read: {error}.") from error
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             raise CommandError(
                 f"{path / RECORD} is not as raft init wrote it: {error!r}. If a release before 0.10.0 wrote it, run "
@@ -60,11 +63,17 @@ class SiteFolder:
 
     def settings_module(self) -> str | None:
         """Return the settings module that the last run gave the machines."""
-        with suppress(OSError, ValueError):
-            data = (self.path / file_stem(self.plan.hosts[0]) / "member.env").read_bytes() if self.plan else b""
-            if found := re.search(r"(?m)^DJANGO_SETTINGS_MODULE=([\w.]+)", files.text_of(data)):
-                return found[1]
-        return None
+        if self.plan is None:
+            return None
+        path = self.path / file_stem(self.plan.hosts[0]) / "member.env"
+        try:
+            text = decode(path.read_bytes())
+        except OSError:
+            return None
+        except NotUtf8 as error:
+            raise CommandError(f"{path} cannot be read: {error}.") from error
+        found = re.search(r"(?m)^DJANGO_SETTINGS_MODULE=([\w.]+)", text)
+        return found[1] if found else None
 
     def write(self, plan: Plan, texts: Mapping[str, str]) -> list[str]:
         """Write the texts, and the certificates that are missing. Return a note on each file that was left alone."""
@@ -144,11 +153,11 @@ class SiteFolder:
             self._undo.callback(_put_back, path, path.read_bytes())
         else:
             self._remove_on_failure(path)
-        draft = path.with_name(f".{path.name}.{os.getpid()}")
-        self._remove_on_failure(draft)
-        with os.fdopen(files.create(draft, mode), "w", encoding="utf-8") as file:
+        with (
+            files.replacing(path, draft=path.with_name(f".{path.name}.{os.getpid()}")) as draft,
+            os.fdopen(files.create(draft, mode), "w", encoding="utf-8") as file,
+        ):
             file.write(text)
-        draft.replace(path)
 
     def _make_folder(self, path: Path) -> None:
         if not path.is_dir():

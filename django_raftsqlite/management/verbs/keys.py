@@ -12,6 +12,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError, OutputWrapper
 from django.db import Error
 
+from ...core.common.decoding import NotUtf8, decode
 from ...keys import LARGEST_VALUE, Entry, Namespace, from_json, to_json
 from ..arguments import Verbs, add_database
 from ..context import Context, command_errors
@@ -81,7 +82,7 @@ def _act(namespace: Namespace, options: Mapping[str, Any], out: OutputWrapper) -
         case "get-many":
             out.write(to_json(namespace.get_many(options["keys"])))
         case "set-many":
-            namespace.set_many(from_json(_standard_input()), ttl=options["ttl"])
+            namespace.set_many(from_json(_standard_input_as_text()), ttl=options["ttl"])
 
 
 def _entry(namespace: Namespace, options: Mapping[str, Any]) -> Entry:
@@ -108,13 +109,21 @@ def _standard_input() -> bytes:
     return value
 
 
+def _standard_input_as_text() -> str:
+    try:
+        return decode(_standard_input())
+    except NotUtf8 as error:
+        raise CommandError(f"standard input cannot be read: {error}", returncode=2) from error
+
+
 def _set(namespace: Namespace, options: Mapping[str, Any]) -> None:
     value: Any = options["value"]
-    if value is None:
+    if value is None and options["json"]:
+        value = _standard_input_as_text()
+    elif value is None:
         value = _standard_input()
-        if not options["json"]:  # which finds the encoding itself
-            with suppress(UnicodeDecodeError):  # then it is kept as bytes
-                value = value.decode()
+        with suppress(UnicodeDecodeError):  # then it is kept as bytes
+            value = value.decode()
     if options["json"]:
         try:
             value = json.loads(value)

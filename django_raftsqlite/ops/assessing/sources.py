@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import json
 import os
 import sys
 import warnings
@@ -17,6 +16,7 @@ from typing import Final
 from django.apps import AppConfig, apps
 from django.conf import settings
 
+from ...core.common.decoding import decode
 from ...core.common.properties import cached_property
 
 UNREADABLE: Final = (OSError, SyntaxError, ValueError, RecursionError, MemoryError)
@@ -105,9 +105,7 @@ def read_sql(path: Path) -> str:
     """Return the text of a file of SQL. Raises one of :data:`UNREADABLE`."""
     if path.stat().st_size > MAX_SQL_BYTES:
         raise ValueError(f"it is taken for a dump, since it has more than {MAX_SQL_BYTES:,} bytes")
-    content = path.read_bytes()
-    # This tells the forms of Unicode apart. In other encodings, only letters within names and texts are replaced.
-    return content.decode(json.detect_encoding(content), "replace").replace("\r\n", "\n").replace("\r", "\n")
+    return decode(path.read_bytes()).replace("\r\n", "\n").replace("\r", "\n")
 
 
 def mentioning(paths: Iterable[str | Path], is_wanted: Callable[[bytes], object]) -> Iterator[Source]:

@@ -48,25 +48,29 @@ def export(config: NodeConfig, get: Callable[[Path], T], target: Path, progress:
     """
     check_target(config, target)
     with restore_errors(), locked_folder(target.parent, f".raftsqlite-{machine_tag()}-") as folder:
-        fetched, prepared = Path(folder, "fetched.sqlite3"), Path(folder, "prepared.sqlite3")
+        fetched = Path(folder, "fetched.sqlite3")
         result = get(fetched)
         use_best_temporary_folder(fetched)
         need_space(folder, fetched.stat().st_size)
         progress.say("checking the database (PRAGMA integrity_check)")
         with closing(open_for_inspection(fetched)) as reader:
             layout = layout_of(reader)
-        prepare(fetched, prepared, layout, config.registrars, MODE)
-        with closing(UnhookedConnection(str(prepared))) as writer:  # it notes the lock tokens for a restore
-            drop_internal_tables(writer)
-            # Plain SQLite could not write beside those indexes. A consumer of a loaded file gets its triggers back.
-            ours = f"name GLOB '{COMPANION}*' OR type = 'trigger' AND name GLOB '{CHANGES}*'"
-            parts: Any = writer.execute(f"SELECT type, name FROM sqlite_schema WHERE {ours}")
-            for kind, name in parts.fetchall():
-                writer.execute(f"DROP {kind} {quoted(name)}")
-        os.close(files.create(target, MODE))  # fails if somebody has taken the name meanwhile
-        prepared.replace(target)
+        with files.replacing(target, draft=Path(folder, "prepared.sqlite3")) as prepared:
+            prepare(fetched, prepared, layout, config.registrars, MODE)
+            _drop_our_parts(prepared)
+            os.close(files.create(target, MODE))  # fails if somebody has taken the name meanwhile
         files.sync(target.parent)
     return result
+
+
+def _drop_our_parts(path: Path) -> None:
+    with closing(UnhookedConnection(str(path))) as writer:  # it notes the lock tokens for a restore
+        drop_internal_tables(writer)
+        # Plain SQLite could not write beside those indexes. A consumer of a loaded file gets its triggers back.
+        ours = f"name GLOB '{COMPANION}*' OR type = 'trigger' AND name GLOB '{CHANGES}*'"
+        parts: Any = writer.execute(f"SELECT type, name FROM sqlite_schema WHERE {ours}")
+        for kind, name in parts.fetchall():
+            writer.execute(f"DROP {kind} {quoted(name)}")
 
 
 def latest_migrations(path: Path) -> list[str]:

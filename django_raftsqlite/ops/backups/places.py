@@ -8,7 +8,7 @@ import os
 import re
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from math import inf
 from pathlib import Path
@@ -92,19 +92,14 @@ class Folder:
                 raise PlaceError(f"{path} already exists")
             path.parent.mkdir(parents=True, exist_ok=True)
             self._remove_partial_files(path.parent)
-            made.unlink(missing_ok=True)
-            descriptor = files.create(made, self._mode)
-            try:
-                with os.fdopen(descriptor, "wb") as file:
-                    mark_in_use(descriptor)
-                    file.writelines(blocks_of(source, on_progress))
-                    file.flush()
-                    files.sync_descriptor(descriptor)
-                    made.rename(path)
-                files.sync(path.parent)
-            except BaseException:
-                made.unlink(missing_ok=True)
-                raise
+            # The file stays open, and so marked as in use, until it has its name.
+            with ExitStack() as closing, files.replacing(path, draft=made):
+                file = closing.enter_context(os.fdopen(files.create(made, self._mode), "wb"))
+                mark_in_use(file.fileno())
+                file.writelines(blocks_of(source, on_progress))
+                file.flush()
+                files.sync_descriptor(file.fileno())
+            files.sync(path.parent)
 
     @staticmethod
     def _remove_partial_files(folder: Path) -> None:

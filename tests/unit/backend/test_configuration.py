@@ -165,7 +165,7 @@ def test_a_secret_may_be_in_a_file_or_in_the_environment(settings: Any, tmp_path
     assert configuration.secret_files == (path,)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_a_secret_is_the_same_however_an_editor_saved_it(settings: Any, tmp_path: Path, encoding: str) -> None:
     path = tmp_path / "secret.txt"
     path.write_text(f"{SECRET}\r\n", encoding=encoding)
@@ -190,11 +190,13 @@ def test_a_secret_that_cannot_be_had_is_named_and_not_shown(settings: Any, tmp_p
     short.write_text("hidden5")
     binary.write_bytes(b"hidden5\xff" * 5)
     large.write_bytes(b"hidden5" * 2000)
+    (wide := tmp_path / "wide").write_text("hidden5" * 5, encoding="utf-16-le")
     monkeypatch.setenv("A_SECRET", "hidden5")
     for given, where, text in [
         ({"file": tmp_path / "none"}, '["secret"]["file"]', "No such file"),
         ({"file": tmp_path}, '["secret"]["file"]', "Is a directory"),
         ({"file": binary}, '["secret"]["file"]', "is not text in UTF-8"),
+        ({"file": wide}, '["secret"]["file"]', "as UTF-16 does. Save it as UTF-8"),
         ({"file": large}, '["secret"]["file"]', "larger than 4096"),
         ({"file": short}, '["secret"]["file"]', f"'{short}', which has 7 characters"),
         ({"file": ""}, '["secret"]["file"]', "the path of a file"),

@@ -82,7 +82,7 @@ def iterdump() -> bytes:
     [
         pytest.param(iterdump(), id="iterdump"),
         pytest.param(f"-- shop\n/* ; */{DUMP % f'{BOOK}-- writers{chr(10)}{WRITER}'}".encode(), id="comments"),
-        pytest.param((DUMP % (BOOK + WRITER)).replace("\n", "\r\n").encode("utf-16"), id="UTF-16"),
+        pytest.param((DUMP % (BOOK + WRITER)).replace("\n", "\r\n").encode(), id="CRLF"),
         pytest.param(gzip.compress((DUMP % (BOOK + WRITER)).encode("utf-8-sig"), mtime=0), id="gzip"),
     ],
 )
@@ -117,6 +117,7 @@ def test_what_cannot_be_run_faithfully_is_refused_and_changes_nothing(client: Cl
     [
         pytest.param(b"CREATE TABLE t(x);\0", 400, id="a null character"),
         pytest.param(b"CREATE TABLE t(\xe9);", 400, id="Latin-1"),
+        pytest.param(WRITER.encode("utf-16"), 400, id="UTF-16"),
         pytest.param(gzip.compress(WRITER.encode(), mtime=0)[:-5], 400, id="gzip that was cut off"),
         pytest.param(gzip.compress(WRITER.encode() + b" " * 5000, mtime=0), 413, id="too large when unpacked"),
     ],

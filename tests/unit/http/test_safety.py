@@ -616,7 +616,7 @@ def test_a_node_that_cannot_catch_up_with_a_token_reads_nothing(
         assert client.post("/db/query?level=none", "SELECT 1", Raftsqlite_Session=token).status == status
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_clients_are_asked_to_wait_while_an_editor_saves_the_users(
     node_config: NodeConfig, tmp_path: Path, encoding: str
 ) -> None:
@@ -628,6 +628,13 @@ def test_clients_are_asked_to_wait_while_an_editor_saves_the_users(
         os.utime(path, ns=(1, 1))  # both within one tick of the file system's clock
         statuses.append(eva.post("/db/query", "SELECT 1").status)
     assert statuses == [503, 200]
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le"])
+def test_a_users_file_in_another_encoding_is_named(tmp_path: Path, encoding: str) -> None:
+    (path := tmp_path / "users.json").write_text(json.dumps(PEOPLE), encoding)
+    with pytest.raises(UsersFault, match=f"{path} cannot be read: .*Save it as UTF-8"):
+        Users(path)
 
 
 @pytest.mark.parametrize(("options", "kept"), [("", [[1], [2], [3]]), ("&transaction", [[3]])])

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from django_raftsqlite.management.deploy_steps.commands import Failure
 from django_raftsqlite.management.deploy_steps.files import File, Files, text_of
 from django_raftsqlite.management.deploy_steps.machine import PINNED
 
@@ -111,10 +112,18 @@ def test_a_file_of_the_project_that_was_edited_or_created_on_the_machine_counts(
     assert files(project).is_edited(project / "a", None)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_variables_are_read_as_an_editor_saves_them(tmp_path: Path, encoding: str) -> None:
     (tmp_path / "environment").write_bytes("A=é\r\nB=2".encode(encoding))
     assert text_of(tmp_path / "environment") == "A=é\nB=2\n"
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "cp1252"])
+def test_a_file_in_another_encoding_is_named_and_not_quoted(tmp_path: Path, encoding: str) -> None:
+    (path := tmp_path / "environment").write_bytes("A=s3creté".encode(encoding))
+    with pytest.raises(Failure, match=f"{path}.*save the file as UTF-8") as caught:
+        text_of(path)
+    assert "s3cret" not in str(caught.value)
 
 
 def test_only_a_requirement_that_cannot_change_lets_a_virtualenv_be_used_again() -> None:

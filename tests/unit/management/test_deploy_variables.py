@@ -31,7 +31,7 @@ def test_a_line_from_a_dotenv_file_keeps_its_meaning(line: str, value: str) -> N
 
 @pytest.mark.parametrize(
     "line",
-    ["A=s3cret # old", "A= # none", "A: s3cret", "A-B=1", 'A="s3cret', r"A=a\b", r'A="a\nb"', "A=${B}/c", "A=\udce9"],
+    ["A=s3cret # old", "A= # none", "A: s3cret", "A-B=1", 'A="s3cret', r"A=a\b", r'A="a\nb"', "A=${B}/c", "A=\ufeff"],
 )
 def test_a_doubtful_line_is_refused_by_its_number_and_not_shown(line: str) -> None:
     with pytest.raises(Failure, match=r"^environment, line 4: (?!.*s3cret)"):

@@ -339,14 +339,15 @@ TRUNCATE shop_item;
 
 @pytest.mark.slow
 def test_deep_folders_and_files_of_sql_are_read_and_what_is_left_out_is_named(tmp_path):
-    refused, encodings = "cursor.execute('TRUNCATE t')", ("utf-8-sig", "utf-16", "cp1252")
+    refused, encodings = "cursor.execute('TRUNCATE t')", ("utf-8", "utf-8-sig")
+    others = ("utf-16", "utf-16-le", "cp1252")
     add(tmp_path, SITE | dict.fromkeys(("a/b/c/d/e.py", ".ops/a.py", ".named/a.py", "env/a.py"), refused))
     add(tmp_path, {"env/pyvenv.cfg": "", "dump.sql": "SELECT 1;" * 200_000, "shop/old.sql": "TRUNCATE t"})
     add(tmp_path, {"shop/migrations/0001_initial.py": "FILE = 'shop/old.sql'"})
     add(tmp_path, {"shop/models.py": "class Median(models.Avg):\n    def as_sqlite(self): pass"})
     (tmp_path / "linked").symlink_to(".ops")
     (tmp_path / "circle.py").symlink_to("circle.py")
-    for encoding in encodings:
+    for encoding in (*encodings, *others):
         (tmp_path / f"a/{encoding}.SQL").write_text(SCRIPT, encoding, newline="\r\n")
     _, said = manage(tmp_path, "raft", "assess", ".named")
     code, migrations = said.split("Raw SQL in migrations")
@@ -355,3 +356,4 @@ def test_deep_folders_and_files_of_sql_are_read_and_what_is_left_out_is_named(tm
     assert "shop/models.py:7: Median.as_sqlite()" in code and "shop/old.sql:1" in migrations
     assert re.findall(r"as arguments: (.*)", said) == ["linked", ".ops", "env"]
     assert "dump.sql:1: the file cannot be read: it is taken for a dump" in said
+    assert set(re.findall(r"a/(\S+)\.SQL:1: the file cannot be read: it is not text in UTF-8", said)) == set(others)

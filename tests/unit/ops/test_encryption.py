@@ -31,10 +31,17 @@ def key(tmp_path):
     return KeyFile(tmp_path / "key")
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_a_key_works_as_editors_save_it(key, encoding):
     key.path.write_bytes(f"\r\n# mine\r\n  {SECRET} \r\n".encode(encoding))
     assert key.public_keys() == [PUBLIC]
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le"])
+def test_a_key_in_another_encoding_is_named(key, encoding):
+    key.path.write_text(SECRET, encoding)
+    with pytest.raises(UnusableKey, match=f"{key.path}.*Save it as UTF-8"):
+        key.public_keys()
 
 
 @pytest.mark.parametrize("text", ["", PUBLIC, SECRET[:-1], f"\xff{SECRET}"], ids=["empty", "public", "cut", "binary"])

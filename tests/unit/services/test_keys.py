@@ -350,10 +350,13 @@ def test_the_command_reads_and_writes(
     assert raft_keys("get", "settings", "text", terminal=True) == "5\n"
     space.set("list", [1, "é"])
     assert json.loads(raft_keys("get", "settings", "list")) == [1, "é"]
-    for encoding in ("utf-8-sig", "utf-16"):
+    for encoding in ("utf-8", "utf-8-sig"):
         given(monkeypatch, f'["{encoding}"]\r\n'.encode(encoding))
         raft_keys("set", "settings", "saved", "--json")
         assert space.get("saved") == [encoding]
+    given(monkeypatch, "[]".encode("utf-16"))
+    with pytest.raises(CommandError, match=r"standard input cannot be read: .*Save it as UTF-8"):
+        raft_keys("set", "settings", "saved", "--json")
     space.delete("saved")
     given(monkeypatch, b"a line\n")
     raft_keys("set", "settings", "text")
@@ -365,7 +368,7 @@ def test_the_command_reads_and_writes(
 
 
 def test_the_command_counts_compares_versions_and_takes_many_keys(monkeypatch: pytest.MonkeyPatch) -> None:
-    given(monkeypatch, '{"a": 1, "b": "é"}'.encode("utf-16"))
+    given(monkeypatch, '{"a": 1, "b": "é"}'.encode("utf-8-sig"))
     raft_keys("set-many", "settings")
     assert raft_keys("incr", "settings", "a", "-5") == "-4\n"
     version = raft_keys("version", "settings", "b").strip()

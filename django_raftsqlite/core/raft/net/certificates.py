@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import logging
-import os
 import ssl
-import tempfile
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from ...common import files
 from ...common.addresses import split_address
+from ...common.decoding import NotUtf8, decode
 from ..config import RaftConfig
 from .handshake import Certificate
 
@@ -27,7 +25,6 @@ A certificate that was not valid yet may have become valid meanwhile.
 _NO_CHECK_TIME = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which the ssl module has no name."""
 _FLIGHTS = 4
-_IN_MEMORY = "/dev/shm"  # noqa: S108 - the file there has no name
 
 
 class Certificates:
@@ -142,32 +139,24 @@ def tls_context(config: RaftConfig, *, server: bool) -> ssl.SSLContext | None:
     try:
         # Trust only the cluster's authorities. The machine's trust store would accept any web site's certificate.
         for authority in config.authority:
-            with _pem(authority) as path:
-                context.load_verify_locations(path)
-        with _pem(config.certificate) as certificate, _pem(config.key) as key:
-            # Without a password, OpenSSL would prompt on the terminal for an encrypted key, and block the node.
-            context.load_cert_chain(certificate, key, password="")
+            context.load_verify_locations(authority)
+        # Without a password, OpenSSL would prompt on the terminal for an encrypted key, and block the node.
+        context.load_cert_chain(config.certificate, config.key, password="")
     except OSError as error:
         authorities = " and ".join(map(str, config.authority))
         files = f"certificate {config.certificate}, key {config.key}, CA {authorities}"
-        raise OSError(error.errno, f"the TLS files cannot be used ({files}): {error}") from error
+        cause = _unreadable([*config.authority, config.certificate, config.key]) or error
+        raise OSError(error.errno, f"the TLS files cannot be used ({files}): {cause}") from error
     return context
 
 
-@contextmanager
-def _pem(path: Path) -> Iterator[Path]:
-    """Yield a path from which OpenSSL can load a PEM file, even if the file begins with a byte-order mark.
-
-    OpenSSL rejects that mark. So where the system allows, such a file is copied into memory without the mark. The
-    copy's path is valid only inside the ``with`` block.
-    """
-    data = path.read_bytes()
-    memfd = getattr(os, "memfd_create", None)  # a Python that was built for an old C library lacks it
-    if data[:1] < b"\x80" or not (memfd or os.access(_IN_MEMORY, os.W_OK)):
-        yield path
-        return
-    # OpenSSL loads certificates and keys only by path. A file in memory keeps the copy of the key off the disk.
-    with os.fdopen(memfd("pem"), "wb") if memfd else tempfile.TemporaryFile(dir=_IN_MEMORY) as plain:
-        plain.write(files.text_of(data).encode())
-        plain.flush()
-        yield Path(f"/proc/self/fd/{plain.fileno()}")
+def _unreadable(paths: Iterable[Path]) -> str | None:
+    """Say which of the PEM files cannot be read as text, and why. OpenSSL's errors tell neither."""
+    for path in paths:
+        try:
+            decode(path.read_bytes())
+        except OSError as error:
+            return str(error)
+        except NotUtf8 as error:
+            return f"{path} is no PEM file: {error}"
+    return None

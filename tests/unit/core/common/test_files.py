@@ -52,6 +52,21 @@ def test_a_note_is_for_whoever_may_enter_its_folder_unless_a_mode_is_named(tmp_p
     assert (mode(path), path.read_text(), list(folder.iterdir())) == (0o600, "two", [path])
 
 
+def test_a_write_that_fails_leaves_the_old_file_and_no_draft(tmp_path: Path) -> None:
+    (path := tmp_path / "note").write_text("old")
+    with pytest.raises(KeyboardInterrupt), files.replacing(path, draft=tmp_path / "draft") as draft:
+        draft.write_text("half")
+        raise KeyboardInterrupt
+    assert (path.read_text(), list(tmp_path.iterdir())) == ("old", [path])
+
+
+def test_the_draft_of_a_killed_process_is_no_obstacle(tmp_path: Path) -> None:
+    (tmp_path / "draft").write_text("half")
+    with files.replacing(tmp_path / "note", draft=tmp_path / "draft") as draft, draft.open("x") as file:
+        file.write("new")
+    assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {"note": "new"}
+
+
 def test_whoever_may_read_the_files_may_enter_the_folder(tmp_path: Path) -> None:
     folder = tmp_path / "data" / "node"
     files.make_folder(folder, 0o640)
