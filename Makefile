@@ -46,9 +46,10 @@ test-fast: $(WITH)test-quick  ## Only the unit tests of `make test`.
 test: $(WITH)test-quick  ## Most of the tests, in a few minutes. JOBS=3 files run at a time.
 	$(PYTEST) -m "not slow and $(ORDINARY)" --numprocesses $(or $(JOBS),3) --durations 10
 
-lint: $(WITH)lint $(WITH)test-quick  ## ruff, mypy and hadolint.
+lint: $(WITH)lint $(WITH)test-quick  ## ruff, the limits of complexity, mypy and hadolint.
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
+	$(BIN)/python -m tests.readability
 	$(BIN)/mypy
 	$(BIN)/hadolint deploy/docker/Dockerfile
 
