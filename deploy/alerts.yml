@@ -98,8 +98,8 @@ groups:
         for: 15m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }}: transactions wait over {{ $value | humanizeDuration }} for their turn ({{ $labels.alias }})"
-          description: "The cluster has one write lease. manage.py raft status says who holds it: make those transactions shorter."
+          summary: "{{ $labels.instance }}: transactions wait over {{ $value | humanizeDuration }} for the write lock ({{ $labels.alias }})"
+          description: "The cluster has one write lock. manage.py raft status says who holds it: make those transactions shorter."
       - alert: RaftDiskFull
         expr: raftsqlite_member_disk_free_bytes < 2 * raftsqlite_member_database_bytes + 1e9
         for: 10m

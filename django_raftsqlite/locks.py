@@ -105,7 +105,7 @@ class lock:
 
     - ``lease`` is between 2 seconds and a day. A name has up to 200 characters. A cluster has its own locks, with up
       to 10,000 holders and waiters.
-    - Taking a lock is a write. So it waits for a transaction that holds the write lease, even with ``wait=0``.
+    - Taking a lock is a write. So it waits for a transaction that holds the write lock, even with ``wait=0``.
     - A transaction in which the block has ended can enter the same lock again.
     - The cluster's commits measure a lease, and each counts for at most a second. So a dead holder's lock does not
       expire while no node runs. If only cron jobs open the database, keep ``raft node`` running, or wait for two

@@ -205,7 +205,7 @@ FIGURES: tuple[Figure, ...] = (
     ),
     _histogram(
         "lease_held_seconds",
-        "How long a transaction held the write lease, until its COMMIT was sent or it was rolled back.",
+        "How long a transaction held the write lock, until its COMMIT was sent or it was rolled back.",
         "lease_held",
     ),
     _histogram(
@@ -235,7 +235,7 @@ FIGURES: tuple[Figure, ...] = (
     ),
     _gauge(
         "waiting",
-        "Writes and transactions that are waiting for their turn on this node; on the leader, also those of other "
+        "Writes and transactions that are waiting for other writers on this node; on the leader, also those of other "
         "nodes.",
         lambda s: s["waiting"],
     ),

@@ -1,4 +1,4 @@
-"""``manage.py raft transactions`` lists the transactions that hold or await the write lease or row locks."""
+"""``manage.py raft transactions`` lists the transactions that hold or await the write lock or row locks."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from ..text import at_work
 
 def add(verbs: Verbs) -> None:
     parser = verbs.add_parser(
-        "transactions", help="list the transactions of all nodes that hold or await the write lease or row locks"
+        "transactions", help="list the transactions of all nodes that hold or await the write lock or row locks"
     )
     add_format(parser)
     add_database(parser)
