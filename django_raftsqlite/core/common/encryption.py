@@ -118,7 +118,8 @@ class KeyFile:
     def _identities(self) -> list[Any]:
         if self.path is None:
             return []
-        pyrage, found = _pyrage(), []
+        pyrage = _pyrage()
+        found = []
         for number, line in enumerate(map(str.strip, (self.loaded().text or "").splitlines()), 1):
             if line and not line.startswith("#"):
                 try:
@@ -137,7 +138,8 @@ class _Streams:
     """The input and output of one call of pyrage, which disguises their exceptions, and drops the last write's."""
 
     def __init__(self, read: Read, write: Write) -> None:
-        self._read, self._write = read, write
+        self._read = read
+        self._write = write
         self._errors: list[BaseException] = []
 
     def read(self, size: int) -> bytes:

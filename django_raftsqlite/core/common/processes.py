@@ -35,7 +35,8 @@ def start_python(arguments: Sequence[str], **options: Unpack[Options]) -> subpro
 
 def arguments_to_call(function: Callable[..., object], *numbers: int) -> list[str]:
     """Return the arguments with which Python imports as this process does, and calls a module's function."""
-    module, name = function.__module__, function.__name__
+    module = function.__module__
+    name = function.__name__
     code = f"import sys; sys.path[:] = sys.argv[1:]; from {module} import {name}; {name}(*{numbers})"
     return ["-c", code, *map(str, sys.path)]
 

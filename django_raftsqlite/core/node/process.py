@@ -151,7 +151,8 @@ class ProcessNode:
         return outcome.groups
 
     def request_lock(self, request: LockRequest, *, timeout: float, claim: bytes | None = None) -> tuple[int, str]:
-        sent, deadline = SentLockRequest(request), monotonic() + timeout
+        sent = SentLockRequest(request)
+        deadline = monotonic() + timeout
         outcome = self.request_sender.settle(lambda _id, _low_water: sent, solo=False, deadline=deadline, lease=claim)
         assert outcome.result is not None
         token, who = outcome.result.rows[0]
@@ -262,7 +263,8 @@ class ProcessNode:
         access: Access,
         preconditions: Preconditions,
     ) -> None:
-        sender, solo = self.request_sender, pragmas.get("foreign_keys", 1) == 0
+        sender = self.request_sender
+        solo = pragmas.get("foreign_keys", 1) == 0
         encode = sender.encoder(statements, None, pragmas, solo=solo, fences=fences, preconditions=preconditions)
         sender.settle(encode, solo=solo, deadline=monotonic() + timeout, access=access)
 
@@ -400,7 +402,8 @@ class ProcessSession:
         access: Access = ANY_TABLE,
         **fields: Any,
     ) -> None:
-        session, pragmas = self._session, self._pragmas
+        session = self._session
+        pragmas = self._pragmas
         solo = pragmas.get("foreign_keys", 1) == 0
         encode = self._request_sender.encoder(statements, session.base, pragmas, solo=solo, fences=fences, **fields)
         try:

@@ -58,9 +58,11 @@ class Certificates:
         self._check_at = now + CHECK_INTERVAL_SECONDS
         stamps = self._stamps()
         if stamps == self._in_use:
-            self._seen, self.problem = stamps, None
+            self._seen = stamps
+            self.problem = None
         elif stamps != self._seen or now >= self._retry_at:
-            self._seen, self._retry_at = stamps, now + RETRY_INTERVAL_SECONDS
+            self._seen = stamps
+            self._retry_at = now + RETRY_INTERVAL_SECONDS
             try:
                 self._load()
             except (OSError, ValueError) as error:
@@ -68,17 +70,21 @@ class Certificates:
                     logger.warning("The changed TLS files are not used: %s", error)
                 self.problem = str(error)
             else:
-                self._in_use, self.problem = stamps, None
+                self._in_use = stamps
+                self.problem = None
                 logger.info("New connections use the changed TLS files")
 
     def _load(self) -> None:
         config = self._config
-        server, client = tls_context(config, server=True), tls_context(config, server=False)
+        server = tls_context(config, server=True)
+        client = tls_context(config, server=False)
         presented = _presented(config, server, client)
         host, _ = split_address(config.address)
         if not Certificate.from_ssl(presented).covers(host):
             raise ValueError(f"{config.certificate} does not name {host}")
-        self.server, self.client, self.expires = server, client, _expiry(presented)
+        self.expires = _expiry(presented)
+        self.server = server
+        self.client = client
 
     def _stamps(self) -> list[tuple[int, ...] | None]:
         return [_stamp(path) for path in self._paths]
@@ -107,7 +113,8 @@ def _presented(config: RaftConfig, server: ssl.SSLContext | None, client: ssl.SS
     """
     if server is None or client is None:
         raise ValueError("there is no certificate")
-    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    there = ssl.MemoryBIO()
+    back = ssl.MemoryBIO()
     dialling = client.wrap_bio(back, there, server_hostname=split_address(config.address)[0])
     accepting = server.wrap_bio(there, back, server_side=True)
     try:

@@ -141,10 +141,15 @@ def _price(pattern: str) -> PatternCost:
 
 
 def _sum(items: Iterable[Any]) -> PatternCost:
-    steps, ways, loops, open_loops = 0.0, 1.0, 0, 0
+    steps = 0.0
+    ways = 1.0
+    loops = 0
+    open_loops = 0
     for operation, argument in items:
         price = _price_of_item(str(operation), argument)
-        steps, ways, loops = steps + price.steps, ways * price.ways, max(loops, open_loops + price.loops)
+        steps += price.steps
+        ways *= price.ways
+        loops = max(loops, open_loops + price.loops)
         if str(operation) not in {"ASSERT", "ASSERT_NOT", "ATOMIC_GROUP"}:  # no search backtracks into these
             open_loops += price.loops
     return PatternCost(steps, ways, loops)
@@ -155,7 +160,8 @@ def _price_of_item(operation: str, argument: Any) -> PatternCost:
         return _sum(_WITHIN[operation](argument))
     if operation == "BRANCH":
         prices = [_sum(items) for items in argument[1]]
-        steps, ways = sum(price.steps for price in prices), sum(price.ways for price in prices)
+        steps = sum(price.steps for price in prices)
+        ways = sum(price.ways for price in prices)
         return PatternCost(steps, ways, max(price.loops for price in prices))
     if operation in _REPEATS:
         return _price_of_repeat(*argument)
@@ -187,7 +193,8 @@ class _Process:
         self.popen = start_python(arguments, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         assert self.popen.stdin is not None
         assert self.popen.stdout is not None
-        self.input, self.output = self.popen.stdin, self.popen.stdout
+        self.input = self.popen.stdin
+        self.output = self.popen.stdout
         _all.add(self)
 
     def search(self, pattern: str, text: str, limit: float) -> bool:
