@@ -184,7 +184,7 @@ class Machine:
         state |= {"settings": state["new_settings"], "kept": state["keep"]}
         self._files.commit(wanted, deployed=self._run_id, deployed_id=state["id"], founder=False, disturbed="")
         if previous is not None:
-            keep = {"original", Path(state["venv"]).name, Path(previous).readlink().name}
+            keep = {Path(state["venv"]).name, Path(previous).readlink().name}
             for venv in (self._project / ".venvs").iterdir():
                 if venv.name not in keep:
                     shutil.rmtree(venv, ignore_errors=True)
@@ -328,8 +328,6 @@ class Machine:
     def _install(self, changes: dict[Path, File | None]) -> None:
         """Change the files, and check that the code loads."""
         self._refuse_edits(changes)
-        if self._venv.is_dir() and not self._venv.is_symlink():
-            self._venv.symlink_to(self._venv.rename(self._project / ".venvs" / "original"))
         self._files.apply(changes)
         run("systemctl", "daemon-reload")
         found = re.search(r"^ExecStart=.*? (-- .*)", text_of(self._unit).replace("\\\n", " "), re.MULTILINE)
