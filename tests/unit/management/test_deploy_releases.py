@@ -5,6 +5,7 @@ import subprocess
 import sys
 from collections import defaultdict
 from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 from unittest import mock
 
@@ -54,6 +55,7 @@ def test_a_running_machine_cannot_skip_0_10_0(old, new, runs, is_refused):
     machine = mock.MagicMock(_state=defaultdict(dict), _name="a site that is not installed")
     machine._build_venv.return_value = Path("new"), versions(new)
     machine._versions.return_value = versions(old)
+    machine._refuse_protocols = partial(Machine._refuse_protocols, machine)
     machine._service.is_active.return_value = runs
     machine._service.why_no_leader.return_value = None
     with pytest.raises(Failure, match=r"each release up to 0\.10\.0 first") if is_refused else nullcontext():
