@@ -173,7 +173,9 @@ class _Consumer:
     """One call of :func:`follow`. It belongs to the thread of the loop."""
 
     def __init__(self, name: str, models: Sequence[Any], timeout: float, using: str) -> None:
-        self._name, self._timeout, self._using = name, timeout, using
+        self._name = name
+        self._timeout = timeout
+        self._using = using
         concrete = [model._meta.concrete_model for model in models]
         self._models = {
             table_of(each): each for model in concrete for each in (model, *model._meta.get_parent_list())
@@ -307,7 +309,8 @@ class _Consumer:
 
     def _retrying(self, step: Callable[[], T]) -> T:
         """Run a step outside of any transaction, and repeat it during an outage."""
-        connection, said = connections[self._using], None
+        connection = connections[self._using]
+        said = None
         while True:
             try:
                 if not connection.get_autocommit():
@@ -369,7 +372,8 @@ def _links(model: Any, owners: list[Any]) -> list[tuple[Any, Any]]:
 
 def _read_value(connection: Any, field: Any, stored: Any) -> Any:
     """Return a stored key as a query would. Raises ValueError, or what the field raises, if it is malformed."""
-    value, column = stored, field.get_col(field.model._meta.db_table)
+    value = stored
+    column = field.get_col(field.model._meta.db_table)
     for convert in connection.ops.get_db_converters(column) + column.get_db_converters(connection):
         value = convert(value, column, connection)
     if field.get_prep_value(value) is None:

@@ -234,7 +234,8 @@ class Namespace:
         if exact:
             sql = sql.format(now="raftsqlite_time()")
         else:
-            sql, values = sql.format(now="%(now)s"), {**values, "now": self._log_time(writes=True)}
+            sql = sql.format(now="%(now)s")
+            values = {**values, "now": self._log_time(writes=True)}
         done = self._run(sql, values, creates=creates)
         if exact:
             with suppress(Error):  # the write itself is done

@@ -66,7 +66,8 @@ def _as_one_transaction(script: Iterable[str]) -> Script:
     transaction = 0
     settings: set[tuple[int, bool] | None] = set()
     for sql in script:
-        verb, switch = traits(sql).verb, _switch(sql)
+        verb = traits(sql).verb
+        switch = _switch(sql)
         if verb in {"BEGIN", "COMMIT", "END"}:
             if within == (verb == "BEGIN"):
                 raise Refused(f"nothing was loaded: {verb} {'within' if within else 'without'} a transaction")

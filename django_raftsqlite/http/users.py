@@ -150,7 +150,8 @@ class Users:
     def _check_of(self, mark: bytes) -> tuple[_Check, bool]:
         """Return the check of a password, and whether the caller is to make it. Raises TooManyChecks."""
         with self._mutex:
-            now, known = monotonic(), self._checks.get(mark)
+            now = monotonic()
+            known = self._checks.get(mark)
             if known is not None and known.until > now:
                 return known, False
             checks = self._checks = {each: check for each, check in self._checks.items() if check.until > now}
@@ -165,7 +166,8 @@ class Users:
             try:
                 content = _read(self._path)
                 if content != self._content:
-                    self._users, self._content = _parse(content, self._path), content
+                    self._users = _parse(content, self._path)
+                    self._content = content
             except UsersFault as error:
                 if str(error) != self._fault:
                     logger.error("the HTTP API refuses all requests until this is fixed: %s", error)
@@ -227,7 +229,9 @@ def _parse(content: bytes, path: Path) -> dict[str, User]:
 
 
 def _user(given: Mapping[str, Any], path: Path) -> User:
-    name, password, token = given.get("username"), given.get("password"), given.get("token_sha256")
+    name = given.get("username")
+    password = given.get("password")
+    token = given.get("token_sha256")
     permissions = given.get("perms", [])
     if not isinstance(name, str) or not name:
         raise UsersFault(f'{path}: a user has no "username"')

@@ -52,7 +52,9 @@ IDLE_SECONDS = 60.0
 MOST_LEFT = MOST_MEMORY // 8
 """Bytes of garbage and free heap that tasks may leave before their worker ends. A task's limit comes on top."""
 
-_RESIDENT, _DATA = 1, 5  # fields of statm: see proc(5)
+# Fields of statm: see proc(5).
+_RESIDENT = 1
+_DATA = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -216,7 +218,8 @@ def serve(descriptor: int) -> None:
         while pipe.poll(IDLE_SECONDS):
             _run(pipe)
             if _size(_DATA) > checked + MOST_LEFT:
-                checked, resident = _size(_DATA), _size(_RESIDENT)
+                checked = _size(_DATA)
+                resident = _size(_RESIDENT)
                 gc.collect()
                 trim_heap()  # The limit still counts the pages that this frees, and the next task could fill them.
                 if resident - _size(_RESIDENT) > MOST_LEFT:

@@ -121,7 +121,8 @@ def _turn(
     connection: Any, wait: float = WAIT_SECONDS, say_waiting: Callable[[], None] = lambda: None
 ) -> Iterator[Turn]:
     """Hold the lock, unless the caller does already. Without a leader, the block may still find nothing to do."""
-    alias, turns = connection.alias, _turns.get()
+    alias = connection.alias
+    turns = _turns.get()
     with ExitStack() as stack:
         turn = turns[alias] if alias in turns else _take_lock(stack, connection, wait, say_waiting)
         stack.callback(_turns.reset, _turns.set({**turns, alias: turn}))
@@ -136,7 +137,8 @@ def _take_lock(stack: ExitStack, connection: Any, wait: float, say_waiting: Call
     It asks repeatedly instead of queueing, to notice if the quorum is lost: the other machines' nodes may have been
     hosted by their own ``migrate``.
     """
-    deadline, has_waited = monotonic() + wait, False
+    deadline = monotonic() + wait
+    has_waited = False
     while True:
         try:
             with connection.wrap_database_errors:
@@ -188,7 +190,8 @@ def _one_migration(connection: Any, turn: Turn, migration: Any) -> Iterator[None
 @contextmanager
 def _reporting_last(executor: Any) -> Iterator[None]:
     """Hold back the executor's report of success until the block has committed."""
-    report, successes = executor.progress_callback, []
+    report = executor.progress_callback
+    successes = []
 
     def hold_back(action: str, *others: Any) -> None:
         if action.endswith("apply_success"):
@@ -208,7 +211,8 @@ def _reporting_last(executor: Any) -> Iterator[None]:
 def _refuse_repetition(executor: Any, migration: Any, *, forwards: bool) -> None:
     """Raise OperationalError if the migration was run since the executor made its plan, which needs no lock."""
     keys = {*map(tuple, migration.replaces)} or {(migration.app_label, migration.name)}
-    planned, recorded = set(executor.loader.applied_migrations), set(executor.recorder.applied_migrations())
+    planned = set(executor.loader.applied_migrations)
+    recorded = set(executor.recorder.applied_migrations())
     if keys & (recorded - planned if forwards else planned - recorded):
         raise OperationalError(
             f"The migration {migration} was {'applied' if forwards else 'reversed'} after this run had made its "

@@ -98,7 +98,8 @@ class Draft(io.BufferedRandom):
                 super().close()
 
     def _save(self) -> None:
-        base, size = self._base, self.seek(0, io.SEEK_END)
+        base = self._base
+        size = self.seek(0, io.SEEK_END)
         kept = 0 if base is None else base.size
         # The content decides, because libraries such as Pillow write past this object, to its descriptor.
         intact = base is None or (size >= kept and self._sha256(kept) == base.sha256)
@@ -112,9 +113,11 @@ class Draft(io.BufferedRandom):
 
     def _append(self, start: int, end: int) -> None:
         """Add these bytes of the copy to whichever file has the name now."""
-        store, deadline = self._store, monotonic() + APPEND_SECONDS
+        store = self._store
+        deadline = monotonic() + APPEND_SECONDS
         while True:
-            began, present = monotonic(), store.find(self._name, ask_leader=False)
+            began = monotonic()
+            present = store.find(self._name, ask_leader=False)
             if present is not None and start == end:
                 return
             size = 0 if present is None else present.size

@@ -35,7 +35,8 @@ _TLS_ADVICE = 'Write {"certificate": path, "key": path, "authority": path}, all 
 
 def read_credentials(given: Given) -> tuple[Secrets | None, TLSFiles | None]:
     """Return the secrets and the TLS files; wrong ones count as missing."""
-    secret, tls = given.option("secret"), given.option("tls")
+    secret = given.option("secret")
+    tls = given.option("tls")
     secrets = None if secret is None else Secrets(given, secret)
     if given.has_problem("E004"):
         secrets = None
@@ -141,7 +142,8 @@ class Secrets:
             guess = suggest(str(keys[0]), _SOURCES) if len(keys) == 1 else ""
             self._fault(where, f'is a dictionary that must have exactly one key, "file" or "env".{guess}')
             return
-        key, name = str(keys[0]), value[keys[0]]
+        key = str(keys[0])
+        name = value[keys[0]]
         where = f'{where}["{key}"]'
         if key == "env":
             if not isinstance(name, str) or not name:

@@ -41,7 +41,8 @@ RENEWALS = 3
 REQUEST_INTERVAL_SECONDS = 1.0
 """The most seconds between a waiter's requests for a lock, once the owner ahead of it is late with a renewal."""
 
-SHORTEST_LOOK, LONGEST_LOOK = 0.002, 0.05
+SHORTEST_LOOK = 0.002
+LONGEST_LOOK = 0.05
 """The shortest and longest interval, in seconds, at which a waiter polls the lock's queue in this node's file."""
 
 CANCEL_SECONDS = 0.5
@@ -160,7 +161,8 @@ class Held:
 
     def _release_eventually(self) -> None:
         """Retry the release for the length of one lease. The loop pauses, as attempts fail at once in an outage."""
-        deadline, release = monotonic() + self.lease, self.renewal._replace(act=LockAction.RELEASE)
+        deadline = monotonic() + self.lease
+        release = self.renewal._replace(act=LockAction.RELEASE)
         with contextlib.suppress(Error):
             while (left := deadline - monotonic()) > 0:
                 with contextlib.suppress(Unavailable):
@@ -292,7 +294,8 @@ class _Line:
 
     def wait(self) -> bool:
         """Wait until the lock should be requested again, and return True. Return False on timeout or cancellation."""
-        asked, pause = monotonic(), SHORTEST_LOOK
+        asked = monotonic()
+        pause = SHORTEST_LOOK
         if self.left <= 0:
             return False
         if (number := self._look()) is None:
@@ -322,7 +325,8 @@ class _Line:
             return None
         number, ahead = found
         if ahead != self._ahead:
-            self._ahead, self._overdue = ahead, monotonic() + ahead.lease / 1000 * OVERDUE_SHARE
+            self._overdue = monotonic() + ahead.lease / 1000 * OVERDUE_SHARE
+            self._ahead = ahead
         return number
 
 

@@ -111,7 +111,8 @@ class Relay:
         """Wait for the host to finish the unsettled batches, and resolve their futures, until none is left."""
         while True:
             with self._mutex:
-                host, count = self._host, len(self._unsettled)
+                host = self._host
+                count = len(self._unsettled)
             assert host is not None
             lost = None
             try:

@@ -115,7 +115,8 @@ def destination(context: Context) -> tuple[Place, str | None]:
 
 def remove_old(context: Context, place: Place, keep: int, taken: Manifest) -> None:
     """Remove all but the newest ``keep`` backups of the kind just ``taken``, and the log that no backup needs."""
-    found, owner = find_backups(place), owner_for(context)
+    found = find_backups(place)
+    owner = owner_for(context)
     removed = prune(place, found, owner, keep, schedule=taken.schedule, taken=taken)
     gone = [each.manifest for each in found if each.manifest is not None and each.name in removed]
     for name in removed:

@@ -65,7 +65,8 @@ class Files:
     """The files that deploys have installed, and the journal that undoes an unfinished deploy, even after a crash."""
 
     def __init__(self, project: Path, user: str) -> None:
-        self._project, self._user = project, user
+        self._project = project
+        self._user = user
         self.state: State = {"files": {}, "texts": {}, "undo": {}, "written": {}}
         with suppress(FileNotFoundError):
             self.state |= json.loads((STAGE / "state.json").read_bytes())
@@ -90,20 +91,23 @@ class Files:
 
     def is_edited(self, path: Path, file: File | None) -> bool:
         """Return whether the path holds something that no deploy has put there, and that ``file`` lacks."""
-        name, present = str(path), self._digest(path)
+        name = str(path)
+        present = self._digest(path)
         if present in (None, self.state["files"].get(name), file and file.digest()):
             return False
         if present in self.state["written"].get(name, ()):
             return False
         if file is not None and isinstance(file.content, bytes):
-            before, now = lines_of(self.state["texts"].get(name, "")), lines_of(text_of(path))
+            before = lines_of(self.state["texts"].get(name, ""))
+            now = lines_of(text_of(path))
             new = lines_of(file.content.decode())
             return not (now - before <= new and (before - now).isdisjoint(new))
         return bool(self.state["files"])  # before the first deploy, the files came by plain rsync
 
     def apply(self, changes: dict[Path, File | None]) -> None:
         """Keep a copy of each path, and then change them all."""
-        undo, written = self.state["undo"], self.state["written"]
+        undo = self.state["undo"]
+        written = self.state["written"]
         if changes and not undo:
             shutil.rmtree(STAGE / "previous", ignore_errors=True)
             (STAGE / "previous").mkdir()
@@ -145,7 +149,8 @@ class Files:
 
     def _digest(self, path: Path) -> str | None:
         """Return :func:`digest_of`, or None behind a link that was shipped, since that leads to another file."""
-        files, written = self.state["files"], self.state["written"]
+        files = self.state["files"]
+        written = self.state["written"]
         is_behind = any((str(each) in files or str(each) in written) and each.is_symlink() for each in path.parents)
         return None if is_behind else digest_of(path)
 

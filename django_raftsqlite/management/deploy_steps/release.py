@@ -40,7 +40,9 @@ class Release:
     """
 
     def __init__(self, plan: dict[str, Any], state: State) -> None:
-        self._name, self._stem, self._state = plan["name"], plan["stem"], state
+        self._name = plan["name"]
+        self._stem = plan["stem"]
+        self._state = state
         self.project = Path("/srv", self._name)
         self.environment = Path("/etc", self._name, "environment")
         self.certificate = self.environment.with_name(f"{self._stem}.pem")
@@ -53,7 +55,8 @@ class Release:
 
     def shipped(self) -> dict[Path, File]:
         """Return the project's files."""
-        source, files = STAGE / "project", {}
+        source = STAGE / "project"
+        files = {}
         for folder, folders, names in os.walk(source):
             for path in (Path(folder, name) for name in (*folders, *names)):
                 target = self.project / path.relative_to(source)
@@ -106,7 +109,8 @@ class Release:
 
     def variables(self) -> dict[str, str]:
         """Return all variables of the service, with their values still quoted."""
-        name, owners = "founder.env" if self._state.get("founder") else "member.env", self.owners_variables()
+        name = "founder.env" if self._state.get("founder") else "member.env"
+        owners = self.owners_variables()
         if not (generated := parse(text_of(STAGE / "own" / name), f"{self._stem}/{name}")):
             raise Failure(f"{self._stem}/{name} is missing: commit that file, or run raft init again")
         return generated | {"RAFT_RELEASE_FILE": str(self.marker)} | owners["shared"] | owners.get("own", {})

@@ -39,7 +39,8 @@ def unquote(value: str) -> str:
 
 
 def _doubt(line: re.Match[str]) -> str | None:
-    plain, quoted = line["plain"] or "", line["quoted"] or ""
+    plain = line["plain"] or ""
+    quoted = line["quoted"] or ""
     unescaped = ESCAPE.sub(" ", quoted) if quoted[:1] == '"' else plain
     if line["other"]:
         return "write NAME=value, with quotes around the whole value or none"

@@ -111,7 +111,8 @@ class SiteFolder:
             )
 
     def _write_certificates(self, plan: Plan) -> None:
-        authority, key = self.path / "authority.pem", self.path / "authority.key"
+        authority = self.path / "authority.pem"
+        key = self.path / "authority.key"
         if not authority.exists():
             if self.plan is not None:
                 raise CommandError(f"{authority} is missing, and the machines would not trust a new one: put it back")
@@ -132,11 +133,13 @@ class SiteFolder:
                 )
 
     def _update(self, name: str, text: str) -> str | None:
-        path, digest = self.path / name, _digest(text.encode())
+        path = self.path / name
+        digest = _digest(text.encode())
         if name == ".gitignore" and path.exists():  # any file that it ignores may hold a secret
             return None
         self._make_folder(path.parent)
-        written, self._digests[name] = self._digests.get(name), digest
+        written = self._digests.get(name)
+        self._digests[name] = digest
         present = _digest(path.read_bytes()) if path.exists() else None
         if present in (None, written) and present != digest:
             self._put(path, text)

@@ -190,7 +190,8 @@ class ServiceChild(Child):
         self.stopping = True
 
     def _signal_if_drained(self) -> None:
-        queues, now = select.poll(), monotonic()
+        queues = select.poll()
+        now = monotonic()
         for listener in self._listeners:
             queues.register(listener, select.POLLIN)
         if queues.poll(0) and now < self._refusing_since + QUEUE_SECONDS:

@@ -80,7 +80,8 @@ class ControlFile:
 
 def reload_running(config: NodeConfig, timeout: float) -> Outcome:
     """Send SIGHUP to the running ``raft serve``, and return the outcome. Raises CommandError if there is none."""
-    asked, pid = time.time(), _require_running(config)["pid"]
+    asked = time.time()
+    pid = _require_running(config)["pid"]
     try:
         os.kill(pid, signal.SIGHUP)
     except OSError as error:
@@ -91,7 +92,8 @@ def reload_running(config: NodeConfig, timeout: float) -> Outcome:
 
 def pause_running(config: NodeConfig, timeout: float) -> None:
     """Make the running ``raft serve`` stop its children, and wait until they have ended. Raises CommandError."""
-    state, request = _require_running(config), config.folder / PAUSE_REQUEST
+    state = _require_running(config)
+    request = config.folder / PAUSE_REQUEST
     if "paused" not in state:
         raise CommandError("the running raft serve is too old to pause: stop the service instead")
     try:
@@ -116,7 +118,8 @@ def _require_running(config: NodeConfig) -> dict[str, Any]:
 
 
 def _wait(config: NodeConfig, pid: int, what: str, timeout: float, done: Callable[[Any], object]) -> dict[str, Any]:
-    path, deadline = config.folder / NAME, monotonic() + timeout
+    path = config.folder / NAME
+    deadline = monotonic() + timeout
     while not done(state := _read(path)):
         if not _is_locked(path) or state.get("pid", pid) != pid:
             raise CommandError(f"raft serve has ended during the {what}")

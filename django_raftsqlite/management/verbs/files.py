@@ -51,7 +51,8 @@ def add(verbs: Verbs) -> None:
 def run(context: Context) -> None:
     """Run the action. Raises CommandError, also if it had to skip a file."""
     try:
-        storage, action = group_storage(context.options["storage"]), context.options["action"]
+        storage = group_storage(context.options["storage"])
+        action = context.options["action"]
         if action == "restore":
             restore_names(context, storage, context.options["to"])
         else:
@@ -63,7 +64,8 @@ def run(context: Context) -> None:
 
 
 def _transfer(context: Context, store: Store) -> None:
-    directory, importing = context.options["directory"], context.options["action"] == "import"
+    directory = context.options["directory"]
+    importing = context.options["action"] == "import"
     if not directory.is_dir() and (importing or directory.exists()):
         raise CommandError(f"{directory} is not a directory")
     transfer = Transfer(store, directory, context.options["overwrite"], progress_for(context), context.warn)

@@ -111,7 +111,9 @@ def run(context: Context) -> None:
 
 def _run_if_due(context: Context) -> int:
     """Run the command if it is due, and return its exit status. Raises CommandError."""
-    options, alias, tell = context.options, context.alias, context.command.stderr.write
+    options = context.options
+    alias = context.alias
+    tell = context.command.stderr.write
     name = options["name"]
     if options["attempts"] < 1:
         raise CommandError("--attempts must be at least 1")

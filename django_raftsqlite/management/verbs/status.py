@@ -82,7 +82,8 @@ def run(context: Context) -> None:
 
 def _show(context: Context, *, only_if_writable: bool = False) -> bool:
     """Show the cluster and its followers, below a verdict on all. Return whether those shown can write."""
-    own, machine = context.status(), with_followers(context.alias)
+    own = context.status()
+    machine = with_followers(context.alias)
     as_json = context.options["format"] == "json"
     asked = machine if as_json else aliases()
     found = {alias: own if alias == context.alias else _status_of_other(context.of(alias)) for alias in asked}
@@ -210,7 +211,8 @@ def _waiting_tasks(alias: str, status: NodeStatus) -> dict[str, int]:
 
     if router.db_for_write(DBTaskResult) != alias:
         return {}
-    tasks, since = DBTaskResult.objects.using(alias), timezone.now() - OVERDUE
+    tasks = DBTaskResult.objects.using(alias)
+    since = timezone.now() - OVERDUE
     overdue = tasks.ready().filter(Q(run_after=get_date_max()) | Q(run_after__lt=since), enqueued_at__lt=since)
     waiting = dict(overdue.order_by("queue_name").values_list("queue_name").annotate(Count("pk")))
     alive = {lock["name"] for lock in status["locks"] if lock["holder"]}

@@ -61,31 +61,54 @@ def find_files(
 
     The paths are strings, since pathlib would triple the time.
     """
-    data = {os.path.realpath(each) for each in (settings.MEDIA_ROOT, settings.STATIC_ROOT) if each}
     roots = {place.resolve() for place in places}
-    found = {str(root) for root in roots if root.is_file()}
-    seen, left_out = {os.path.realpath(Path(__file__).parents[2]), *map(str, roots)}, {}
-    # Each folder comes with its distance from a folder with code, which is 0 for a root.
-    pending = deque((str(root), 0) for root in roots if not root.is_file())
-    while pending:
-        folder, distance = pending.popleft()
+    search = _Search(roots, suffixes, max_distance)
+    while search.pending:
+        search.visit(*search.pending.popleft())
+    left_out = {path: why for path, why in search.left_out.items() if os.path.realpath(path) not in search.seen}
+    return sorted(search.found), left_out
+
+
+class _Search:
+    """A search for files below some roots.
+
+    Each ``pending`` folder comes with its distance from a folder with code, which is 0 for a root.
+    """
+
+    def __init__(self, roots: set[Path], suffixes: tuple[str, ...], max_distance: float) -> None:
+        self._suffixes = suffixes
+        self._max_distance = max_distance
+        self._data = {os.path.realpath(each) for each in (settings.MEDIA_ROOT, settings.STATIC_ROOT) if each}
+        self.found = {str(root) for root in roots if root.is_file()}
+        self.seen = {os.path.realpath(Path(__file__).parents[2]), *map(str, roots)}
+        self.left_out: dict[str, str] = {}
+        self.pending = deque((str(root), 0) for root in roots if not root.is_file())
+
+    def visit(self, folder: str, distance: int) -> None:
+        """Take a folder's files, and queue the folders in it."""
         try:
             with os.scandir(folder) as listing:
                 entries = list(listing)
         except OSError as error:
-            left_out[folder] = str(error.strerror).lower()
-            continue
+            self.left_out[folder] = str(error.strerror).lower()
+            return
         if distance and any(each.name in _ENVIRONMENT for each in entries):
-            left_out[folder] = "installed packages"
-            continue
+            self.left_out[folder] = "installed packages"
+            return
+        suffixes = self._suffixes
         files = [each.path for each in entries if each.name.lower().endswith(suffixes) and _passes(each.is_file)]
-        found.update(files)
-        for each in (each for each in entries if _passes(each.is_dir) and each.path not in seen):
-            if reason := "uploads or static files" if each.path in data else _reason_to_leave_out(each):
-                left_out[each.path] = reason
-            elif files or distance < max_distance:
-                pending.append((each.path, 1 if files else max(distance, 1) + 1))
-    return sorted(found), {path: why for path, why in left_out.items() if os.path.realpath(path) not in seen}
+        self.found.update(files)
+        for each in entries:
+            if _passes(each.is_dir) and each.path not in self.seen:
+                self._queue(each, distance, beside_code=bool(files))
+
+    def _queue(self, folder: os.DirEntry[str], parents_distance: int, *, beside_code: bool) -> None:
+        if reason := "uploads or static files" if folder.path in self._data else _reason_to_leave_out(folder):
+            self.left_out[folder.path] = reason
+        elif beside_code:
+            self.pending.append((folder.path, 1))
+        elif parents_distance < self._max_distance:
+            self.pending.append((folder.path, max(parents_distance, 1) + 1))
 
 
 def _passes(test: Callable[[], bool]) -> bool:

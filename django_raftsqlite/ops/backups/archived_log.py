@@ -71,11 +71,13 @@ class Log:
         left: Mapping[str, Left] | None = None,
         key: KeyFile = NO_KEY,
     ) -> None:
-        self._place, self._key = place, key
+        self._place = place
+        self._key = key
         self._first_encrypted: float = inf
         self._archive = bytes.fromhex(archive)
         self._digests = {each.index: each.digest for each in backups if each.archive == archive}
-        self._last, self._next = inf, None
+        self._last = inf
+        self._next = None
         self._aborts: dict[SegmentName, dict[int, Abort]] = {}  # of the segments that were read
         if left is not None and archive in left:
             self._last, following = left[archive]
@@ -83,7 +85,8 @@ class Log:
 
     def segments(self, first: int = 0, last: float = inf) -> list[SegmentName]:
         """Return the segments that hold entries from ``first`` to ``last``, in the order of their entries."""
-        last, folders = min(last, self._last), self._folders()
+        last = min(last, self._last)
+        folders = self._folders()
         # A segment lies in the folder of its first entry, so it may reach into the following folders.
         lowest = max((start for start in folders if start <= first - (1 << BLOCK_BITS)), default=0)
         names = [name for start in folders if lowest <= start <= last for name in self._place.names(folders[start])]
@@ -91,7 +94,8 @@ class Log:
 
     def _folders(self) -> dict[int, str]:
         """Return the archive's folders by the lowest index that a segment in them can begin with."""
-        root, found = folder_of(self._archive), {}
+        root = folder_of(self._archive)
+        found = {}
         for folder in self._place.folders(root):
             with suppress(ValueError):
                 found[int(folder, 16) << BLOCK_BITS] = f"{root}/{folder}"
@@ -169,7 +173,8 @@ class Log:
                 )
             try:
                 data = self._fetch(name)
-                entries, digests = self._decode(name, data), decode_digests(name, data)
+                entries = self._decode(name, data)
+                digests = decode_digests(name, data)
             except BadSegment as error:
                 # Another one may hold the same entries: this one was begun by a leader that died.
                 broken = f"; segment {name} cannot be used: {error}"
@@ -185,7 +190,8 @@ class Log:
                     )
                 if entry[0] >= wanted:
                     yield entry, digests.get(entry[0], "")
-            wanted, broken = name.last + 1, ""
+            wanted = name.last + 1
+            broken = ""
 
     def _first_difference(self, entries: list[LogEntry], overlapping: Iterable[SegmentName]) -> int | None:
         """Return the index of the first entry that differs in an overlapping segment."""
@@ -274,7 +280,8 @@ def _overlaps(names: Iterable[SegmentName]) -> dict[SegmentName, list[SegmentNam
 def unopened_in_archive(config: NodeConfig) -> list[str]:
     """Describe the files in the archive's storage that the node's keys cannot open. Raises PlaceError, apsw.Error."""
     assert config.archive is not None and isinstance(config.archive.open, OpenStorage)
-    alias, search = config.archive.open.alias, partial(unopened, config.archive.open(), config.backup_key)
+    alias = config.archive.open.alias
+    search = partial(unopened, config.archive.open(), config.backup_key)
     # The owner only rules files out, so the database is seldom read.
     return [*search(owner_of(config, alias)).values()] if search(Owner(alias)) else []
 
@@ -286,7 +293,8 @@ def unopened(place: Place, key: KeyFile, owner: Owner, samples: int = 256) -> di
     beside it. Of the segments that 0.9.0 wrote, without marks of their keys, only ``samples`` are tried.
     """
     try:
-        keys, names = (key := key.loaded()).public_keys(), place.names()
+        keys = (key := key.loaded()).public_keys()
+        names = place.names()
     except UnusableKey:  # it opens nothing
         return unopened(place, NO_KEY, owner, samples)
     manifests = [each.manifest for each in find_backups(place) if each.manifest is not None]

@@ -122,7 +122,8 @@ class StoragePlace:
     """A :class:`Place` in a Django storage, below ``prefix``. A file counts as durable once it is saved there."""
 
     def __init__(self, storage: Storage, prefix: str, label: str) -> None:
-        self._given, self._store = storage, store_of(storage)
+        self._given = storage
+        self._store = store_of(storage)
         self._storage = self._store.storage
         self._prefix = prefix.strip("/")
         self._label = label
@@ -261,7 +262,8 @@ def digest_of(
     most: float = inf,
 ) -> tuple[str, int]:
     """Return the SHA-256 and the size of the rest of a file, and ``write`` it. Stop soon after ``most`` bytes."""
-    digest, size = hashlib.sha256(), 0
+    digest = hashlib.sha256()
+    size = 0
     for block in blocks_of(file, on_progress):
         write(block)
         digest.update(block)

@@ -76,7 +76,10 @@ class Sqlite:
     def __init__(
         self, alias: str, connection: Any, zone: tzinfo | None, before_write: Callable[[], object] = lambda: None
     ) -> None:
-        self.alias, self.zone, self._connection, self._before_write = alias, zone, connection, before_write
+        self.alias = alias
+        self.zone = zone
+        self._connection = connection
+        self._before_write = before_write
         violated = apsw.ConstraintError if isinstance(connection, apsw.Connection) else connection.IntegrityError
         self.row_errors = (violated, apsw.MismatchError, apsw.TooBigError, OverflowError)
         listed = self.run("SELECT name, type, rootpage FROM sqlite_master WHERE type IN ('table', 'view')")
@@ -103,13 +106,15 @@ class Sqlite:
 
     def read(self, table: str, columns: Sequence[str]) -> Iterator[Rows]:
         """Yield all rows, in batches of at most about BATCH_ROWS and BATCH_BYTES."""
-        rows, size = [], 0
+        rows = []
+        size = 0
         for row in self._connection.execute(select_sql(table, columns)):
             rows.append(row)
             size += sum(map(sys.getsizeof, row))
             if size > BATCH_BYTES or len(rows) == BATCH_ROWS:
                 yield rows
-                rows, size = [], 0
+                rows = []
+                size = 0
         if rows:
             yield rows
 
@@ -158,7 +163,9 @@ class Postgresql:
     """A Django PostgreSQL connection, with the interface of :class:`Sqlite`. Materialized views are ``derived``."""
 
     def __init__(self, connection: Any, timeout: float) -> None:
-        self.alias, self.zone, self._connection = connection.alias, connection.timezone, connection
+        self.alias = connection.alias
+        self.zone = connection.timezone
+        self._connection = connection
         self.row_errors = (connection.Database.DataError, connection.Database.IntegrityError)
         self._timeout = timeout
         self._begin()
@@ -206,7 +213,8 @@ class Postgresql:
 
     def _wait_for_replay(self, say: Callable[[str], object]) -> None:
         ((received,),) = self.run("SELECT pg_last_wal_receive_lsn()::text")
-        behind, deadline = "SELECT pg_last_wal_replay_lsn() < %s::pg_lsn", monotonic() + self._timeout
+        behind = "SELECT pg_last_wal_replay_lsn() < %s::pg_lsn"
+        deadline = monotonic() + self._timeout
         if self.run(behind, received)[0][0]:
             say(f"waiting for the replica {self.alias} to replay what it has received")
         if not wait_until(lambda: not self.run(behind, received)[0][0], deadline, every=POLL_SECONDS):

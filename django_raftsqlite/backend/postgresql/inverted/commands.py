@@ -47,7 +47,8 @@ def finish_builds(connection: Any, progress: Progress) -> None:
 
 
 def _finish(connection: Any, progress: Progress) -> None:
-    editor, node = connection.schema_editor(), Gateway.behind(connection)
+    editor = connection.schema_editor()
+    node = Gateway.behind(connection)
     if connection.compatibility != "postgresql":
         remove_all(editor)
         return
@@ -56,7 +57,8 @@ def _finish(connection: Any, progress: Progress) -> None:
     due = [each for each in catalog.stored(look_up) if not each.serving or each.pending(look_up) >= FEW_PENDING]
     if not due and not has_dead_entries(look_up):
         return
-    held, filer = node.lock(LOCK, lease=LEASE_SECONDS, wait=WAIT_SECONDS), Filer(node, node.config.timeout)
+    held = node.lock(LOCK, lease=LEASE_SECONDS, wait=WAIT_SECONDS)
+    filer = Filer(node, node.config.timeout)
     try:
         for index in due:
             _build(filer, look_up, index, progress)
