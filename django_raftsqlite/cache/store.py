@@ -12,14 +12,11 @@ import apsw
 from django.core.exceptions import ImproperlyConfigured
 
 from ..backend.consistency import AliasUsage
-from ..backend.gateway import NEWEST, Freshness, Gateway, Result, from_reader, memory_database, uptime
+from ..backend.gateway import NEWEST, Freshness, Gateway, Result, from_reader, memory_database
 from ..backend.gateway.batches import Answer
 from ..backend.gateway.connections import writing_alias
-from ..core.exceptions import Error, Unavailable
+from ..core.exceptions import Error
 from .statements import ENTRIES, Asked
-
-POLL_SECONDS = 0.005
-"""Seconds between two looks at the protocol of a cluster that was just founded."""
 
 
 class Store:
@@ -87,7 +84,7 @@ class NodeStore(Store):
         self._node = node
         self._timeout = node.config.timeout
         self._usage = AliasUsage(alias, reads, node.config)
-        self._has_content = self._has_protocol = False
+        self._has_content = False
 
     @property
     def closed(self) -> bool:
@@ -129,22 +126,6 @@ class NodeStore(Store):
                 f"CACHES: this write to the cache would wait for your own transaction on database {alias!r}. Keep "
                 f"nothing but the cache in database {self._alias!r}."
             )
-        if not self._has_protocol:
-            self._await_protocol()
-            self._has_protocol = True
-
-    def _await_protocol(self) -> None:
-        """Wait until the cluster uses a protocol that has the cache, as a new one does after a moment."""
-        deadline = uptime() + self._timeout * 1000
-        while not self._node.has_log_time():
-            self._node.read_barrier(timeout=self._timeout)
-            if uptime() >= deadline:
-                raise Unavailable(
-                    f"the write was not sent: a member of database {self._alias!r} runs a release without the cache, "
-                    "or has not started yet. Start or upgrade all members.",
-                    "too slow",
-                )
-            time.sleep(POLL_SECONDS)
 
     def execute(self, statements: Sequence[Asked]) -> list[Answer]:
         return self._node.batches.execute(statements)

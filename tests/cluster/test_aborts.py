@@ -132,7 +132,8 @@ def test_an_endless_untried_write_is_aborted_after_its_budget(tmp_path):
 
 def test_without_their_mends_the_known_causes_fail_for_their_authors_too(tmp_path, monkeypatch):
     """The statements are sent untried, and apply does not clear a negative count of foreign keys."""
-    monkeypatch.setattr(transactions, "ORPHANS_SINCE", 99)
+    rules_of = transactions.rules_of
+    monkeypatch.setattr(transactions, "rules_of", lambda protocol: rules_of(protocol)._replace(mends_orphans=False))
     with with_table(tmp_path, 3, timeout=1.0, apply_timeout=1.0) as nodes:
         node = nodes.nodes[0]
         write(node, "CREATE TABLE parent (id INTEGER PRIMARY KEY)")

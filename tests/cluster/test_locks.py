@@ -9,7 +9,6 @@ import os
 import threading
 import time
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -17,10 +16,9 @@ import pytest
 from django_raftsqlite import dbapi
 from django_raftsqlite.backend.gateway import locks
 from django_raftsqlite.backend.gateway.locks import Held, take
-from django_raftsqlite.core.exceptions import LockLost, NotSupportedError, OperationalError
+from django_raftsqlite.core.exceptions import LockLost, OperationalError
 from django_raftsqlite.core.node.fences import environment
 from django_raftsqlite.core.node.process import ProcessNode
-from django_raftsqlite.core.sqlite.entry import Fence
 from django_raftsqlite.core.sqlite.replay import locks as applied
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 
@@ -177,17 +175,6 @@ def test_locks_wait_for_no_write_lease_that_is_kept_for_nothing(three: InProcess
         connection.execute("INSERT INTO t VALUES (1)")
         connection.execute("COMMIT")
     take(three.nodes[follower], "a", lease=LEASE, wait=0).release()
-
-
-def test_there_are_no_locks_before_all_members_know_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with cluster(tmp_path, 1, durable=False, protocols=(1, 2)) as older:
-        (node,) = older.nodes
-        with pytest.raises(NotSupportedError, match="a lock needs protocol 3; the cluster uses"):
-            take(node, "a", lease=LEASE, wait=0)
-        for name, text in environment(node.config.name, Fence("a", 17)).items():
-            monkeypatch.setenv(name, text)
-        with pytest.raises(NotSupportedError, match="RAFT_FENCE names a lock"):
-            write(ProcessNode(node.config, node._backends), "CREATE TABLE t(a)")
 
 
 def test_a_command_under_a_lock_writes_nothing_when_another_one_has_it(

@@ -65,9 +65,9 @@ def test_all_members_have_the_content_of_the_file(trio: InProcessNodes, prepared
     trio.settle()
 
 
-@pytest.mark.parametrize(("protocol", "marked", "following"), [(6, True, 51), (6, False, 8), (5, True, 8)])
+@pytest.mark.parametrize(("marked", "following"), [(True, 51), (False, 8)])
 def test_all_members_keep_the_counters_that_they_have_when_the_restore_is_applied(
-    tmp_path: Path, protocol: int, marked: bool, following: int
+    tmp_path: Path, marked: bool, following: int
 ) -> None:
     create = "CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT)"
     with contextlib.closing(sqlite3.connect(tmp_path / "plain")) as connection:
@@ -75,9 +75,8 @@ def test_all_members_keep_the_counters_that_they_have_when_the_restore_is_applie
     prepare(tmp_path / "plain", tmp_path / "prepared", Layout(4096, "UTF-8"), ())
     if marked:
         keep_counters(tmp_path / "prepared", {})
-    with cluster(tmp_path, 3, durable=False, protocols=(1, protocol)) as made:
+    with cluster(tmp_path, 3, durable=False) as made:
         node = made.nodes[made.leader()]
-        eventually(lambda: node.status()["protocol"]["used"] == protocol, "the protocol is in use")
         write(node, create)
         write(node, "INSERT INTO t VALUES (50)")
         node.restore(tmp_path / "prepared", timeout=20)

@@ -14,6 +14,7 @@ from django_raftsqlite.core.common.protocols import NEWEST, OLDEST
 from django_raftsqlite.core.exceptions import OperationalError, Unavailable
 from django_raftsqlite.core.node.api import NodeConfig, TLSFiles
 from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.core.node.protocol import Protocol
 from django_raftsqlite.core.node.start.recovery import plan_recovery
 from tests.support.endpoints import Authority
 from tests.support.lost_disks import grown_group_without_its_first_disk, lose_disk
@@ -198,8 +199,9 @@ def test_a_file_without_its_log_is_kept_aside_before_the_cluster_replaces_it(tmp
         assert rows_in(kept) == [(7,)]
 
 
-def test_a_member_that_has_caught_up_with_an_empty_cluster_is_not_new_at_its_next_start(tmp_path):
-    with cluster(tmp_path, 2, protocols=(OLDEST, OLDEST)) as pair:  # so that no entry raises the protocol
+def test_a_member_that_has_caught_up_with_an_empty_cluster_is_not_new_at_its_next_start(tmp_path, monkeypatch):
+    monkeypatch.setattr(Protocol, "tick", lambda *_: None)  # so that no entry raises the protocol
+    with cluster(tmp_path, 2) as pair:
         eventually(lambda: not pair.host(0)._note.new, "it has caught up")
         for node in pair.nodes:
             node.close()

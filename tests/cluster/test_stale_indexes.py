@@ -132,7 +132,7 @@ def test_each_member_rebuilds_a_restored_file_for_its_own_sqlite(one, tmp_path):
 
 def test_members_that_share_a_stale_index_keep_it_until_all_rebuild_at_one_entry(tmp_path, sqlite):
     sqlite.factor = 10
-    with cluster(tmp_path, 3, registrars=(sqlite.register,), protocols=(1, 10)) as nodes:
+    with cluster(tmp_path, 3, registrars=(sqlite.register,), protocols=(10, 10)) as nodes:
         for sql in SCHEMA:
             write(nodes.nodes[0], sql)
         nodes.quiet()
@@ -141,7 +141,7 @@ def test_members_that_share_a_stale_index_keep_it_until_all_rebuild_at_one_entry
             assert all(check(node) != SOUND for node in nodes.nodes)
             nodes.nodes[number].close()
             (config.folder / index_note.NAME).unlink()
-            nodes.configs[number] = replace(config, protocols=(1, 11))
+            nodes.configs[number] = replace(config, protocols=(10, 11))
             nodes.restart(number)
             nodes.leader()
         nodes.quiet()

@@ -10,6 +10,7 @@ import pytest
 
 from django_raftsqlite import dbapi
 from django_raftsqlite.core.exceptions import OperationalError
+from django_raftsqlite.core.node.cluster.leader import Leader
 from django_raftsqlite.core.node.protocol import Protocol
 from tests.support.nodes import DEADLINE, cluster, read, write
 
@@ -25,14 +26,14 @@ PRAGMA foreign_keys = ON;
 def test_the_first_writes_of_a_new_cluster_are_applied_by_the_newest_rules(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    asked, lacking, tick = threading.Event(), Protocol.blockers, Protocol.tick
+    asked, submit, tick = threading.Event(), Leader.on_submit, Protocol.tick
     # The leader is slow to raise the protocol: it does so only when a writer has begun to wait for it.
     monkeypatch.setattr(Protocol, "tick", lambda *arguments: asked.is_set() and tick(*arguments))
+    monkeypatch.setattr(Leader, "on_submit", lambda *arguments: asked.set() or submit(*arguments))
     with (
         cluster(tmp_path, 3, durable=False) as three,
         closing(dbapi.connect(three.configs[0], node=three.nodes[0], timeout=DEADLINE)) as connection,
     ):
-        monkeypatch.setattr(Protocol, "blockers", lambda self, version: asked.set() or lacking(self, version))
         connection.execute("CREATE TABLE tag(id INTEGER PRIMARY KEY)")
         connection.execute(f"INSERT INTO tag VALUES ({2**63 - 1})")
         with pytest.raises(OperationalError, match="largest rowid"):

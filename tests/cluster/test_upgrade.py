@@ -10,27 +10,31 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import msgpack
 import pytest
 
+from django_raftsqlite.core.common.protocols import NEWEST, OLDEST
 from django_raftsqlite.core.exceptions import (
     CommitOutcomeUnknown,
     HostLost,
     LeaseTimeout,
-    NotSupportedError,
     OperationalError,
     Unavailable,
 )
-from django_raftsqlite.core.node import host
+from django_raftsqlite.core.node.cluster.leader import Leader
+from django_raftsqlite.core.node.protocol import Protocol
+from django_raftsqlite.core.raft.driver import RaftDriver
+from django_raftsqlite.core.sqlite.entry import ItemKind, decode_entry
 from django_raftsqlite.management.text import outcome_of
 from tests.support.nodes import InProcessNodes, eventually, read, write
 
-OLD, NEW = (1, 1), (1, 3)
+OLD, NEW = (OLDEST, OLDEST), (OLDEST, NEWEST)
 DEADLINE = 60.0
 
 
 @pytest.fixture
 def trio(tmp_path: Path) -> Iterator[InProcessNodes]:
-    """Three nodes of the first protocol version."""
+    """Three nodes of the previous release's protocol version."""
     made = InProcessNodes(tmp_path, 3, protocols=OLD, durable=False)
     try:
         made.start()
@@ -120,7 +124,7 @@ def check_written(made: InProcessNodes, writers: list[Writer]) -> None:
 
 
 def test_a_cluster_is_upgraded_one_node_at_a_time_under_writes(trio: InProcessNodes) -> None:
-    """Nothing is lost or doubled; what is new is refused, with a reason, until the last node is upgraded."""
+    """Nothing is lost or doubled, and the old protocol stays until the last node is upgraded."""
     writers = [Writer(trio, number) for number in range(3)]
     try:
         leader = trio.leader()
@@ -136,15 +140,13 @@ def test_a_cluster_is_upgraded_one_node_at_a_time_under_writes(trio: InProcessNo
             )
             if done < 2:
                 old = [trio.peers[each] for each in order[done + 1 :]]
-                waits_for = sorted(f"{each} speaks 1 at most" for each in old)
+                waits_for = sorted(f"{each} speaks {OLDEST} at most" for each in old)
                 eventually(
                     lambda n=number, waits_for=waits_for: protocol(trio, n)["waits_for"] == waits_for,
                     "it is told for whom the next protocol waits",
                     DEADLINE,
                 )
-                with pytest.raises(NotSupportedError, match=r"until all its members speak 2: .* speaks 1 at most"):
-                    trio.nodes[number].backend().verify(timeout=10)
-                assert uses(trio, 1)
+                assert uses(trio, OLDEST)
         eventually(lambda: uses(trio, NEW[1]), "the group uses the new protocol", DEADLINE)
         verification = trio.nodes[0].backend().verify(timeout=20)
         eventually(lambda: all(len(distances(trio, number)) == 2 for number in range(3)), "they measure", DEADLINE)
@@ -166,7 +168,7 @@ def test_a_node_that_was_downgraded_too_late_does_not_start_and_says_why(trio: I
         become(trio, number, NEW)
     eventually(lambda: uses(trio, NEW[1]), "the group uses the new protocol", DEADLINE)
     with pytest.raises(
-        OperationalError, match=r"uses protocol 3, and this version .* speaks 1 at most: it can no longer be d"
+        OperationalError, match=rf"uses protocol {NEWEST}, and this version .* speaks {OLDEST} at most: it can no lo"
     ):
         become(trio, 0, OLD)
     write(trio.nodes[1], "INSERT INTO t(author, number) VALUES (1, 1)")
@@ -186,7 +188,7 @@ def test_an_old_node_with_an_empty_disk_is_kept_out_of_a_cluster_that_went_on(
     logging.getLogger("django_raftsqlite").addHandler(caplog.handler)
     try:
         trio.restart(2)
-        text = f"upgrade '{trio.peers[2]}' first: it speaks protocol 1, and '"
+        text = f"upgrade '{trio.peers[2]}' first: it speaks protocol 1 to {OLDEST}, and '"
         for beginning in ("Refused a connection from", "No session with"):
             eventually(
                 lambda beginning=beginning: [
@@ -202,35 +204,50 @@ def test_an_old_node_with_an_empty_disk_is_kept_out_of_a_cluster_that_went_on(
     assert reachable == {trio.peers[0]: False, trio.peers[1]: False, trio.peers[2]: True}
 
 
-def test_under_an_old_protocol_another_sqlite_takes_over_with_the_majority(
-    trio: InProcessNodes, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(
+    ("founders", "absent", "first"),
+    [([NEW], 0, NEWEST), ([NEW] * 3, 0, NEWEST), ([NEW, NEW, OLD], 0, OLDEST), ([NEW, NEW, OLD], 1, OLDEST)],
+    ids=["alone", "three", "one of the previous release", "one that starts later"],
+)
+def test_a_new_cluster_begins_with_the_newest_protocol_that_all_founders_may_speak(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, founders: list[tuple[int, int]], absent: int, first: int
 ) -> None:
-    """Nodes with another SQLite than the others wait until they are more than half, and take over then."""
-    release = "3.1"
-    facts = host.handshake_facts
-    monkeypatch.setattr(host, "handshake_facts", lambda registrars: {**facts(registrars), "sqlite": release})
-    for number in range(3):
-        become(trio, number, OLD)
-    trio.leader()
-    writers = [Writer(trio, number) for number in range(3)]
+    proposed, propose, tick, may_begin = [], RaftDriver.propose, Protocol.tick, threading.Event()
+    monkeypatch.setattr(RaftDriver, "propose", lambda self, entry: proposed.append(entry) or propose(self, entry))
+    monkeypatch.setattr(Protocol, "tick", lambda *arguments: may_begin.is_set() and tick(*arguments))
+    made = InProcessNodes(tmp_path, len(founders), durable=False)
     try:
-        leader = trio.leader()
-        order = [number for number in range(3) if number != leader] + [leader]
-        release = "3.2"
-        for done, number in enumerate(order, 1):
-            become(trio, number, OLD)
-            serving, waiting = (order[done:], order[:done]) if done == 1 else (order[:done], order[done:])
-            before = {each: len(writers[each].acknowledged) for each in serving}
-            eventually(
-                lambda before=before: all(len(writers[each].acknowledged) > n for each, n in before.items()),
-                f"{len(serving)} nodes write when {done} are upgraded",
-                DEADLINE,
-            )
-            for each in waiting:
-                told = trio.nodes[each].status()["members"]
-                assert {member["address"] for member in told if member["reachable"]} == {trio.peers[each]}
+        for number, protocols in enumerate(founders):
+            become(made, number, protocols)
+        leader = made.host(made.leader())
+        eventually(lambda: len(leader._member_reports.recent()) == len(founders) - 1, "all have reported")
+        for node in made.nodes[len(founders) - absent :]:
+            node.close()
+        eventually(lambda: len(made.host(0).view.connected) == len(founders) - absent - 1, "the absent are gone")
+        may_begin.set()
+        write(made.nodes[0], "CREATE TABLE t(a)")
+        assert decode_entry(proposed[0]).items == ((ItemKind.PROTOCOL, msgpack.packb([first])),)
+        if absent:
+            made.restart(2)
+        made.settle()
+        assert {protocol(made, number)["used"] for number in range(len(founders))} == {first}
     finally:
-        for writer in writers:
-            writer.stop()
-    trio.settle()
-    check_written(trio, writers)
+        made.close()
+
+
+def test_no_write_is_sent_while_a_leader_of_the_previous_release_keeps_an_older_protocol(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Such a leader accepts writes under any protocol, where a random rowid would make the members differ."""
+    made = InProcessNodes(tmp_path, 1, durable=False)
+    try:
+        with monkeypatch.context() as patch:
+            patch.setattr(Leader, "needs_protocol", False)
+            made.start()
+            made.leader()
+            with pytest.raises(Unavailable, match=f"writes only from protocol {OLDEST} on, and its cluster uses 1"):
+                write(made.nodes[0], "CREATE TABLE t(a)", timeout=1)
+        write(made.nodes[0], "CREATE TABLE t(a)")
+        assert protocol(made, 0)["used"] == NEWEST
+    finally:
+        made.close()

@@ -7,7 +7,7 @@ from concurrent.futures import wait
 import pytest
 
 from django_raftsqlite import __version__
-from django_raftsqlite.core.sqlite.replay.row_locks import LEASE_MS
+from django_raftsqlite.core.sqlite.rules import rules_of
 from tests.support.archives import PREVIOUS, unpacked
 from tests.support.deadlines import scaled
 from tests.support.marks import soak
@@ -88,7 +88,7 @@ def test_a_member_of_the_previous_release_and_a_new_one_wait_for_each_others_row
     holder = newer if older_leads else older
     hold(holder)
     purchases = [buy(cluster[buyer % 3].worker, buyer) for buyer in range(9)]
-    assert not wait(purchases, LEASE_MS / 1000 + 1).done  # only renewals keep the locks for so long
+    assert not wait(purchases, rules_of(10).row_lock_ms / 1000 + 1).done  # only renewals keep the locks for so long
     if holder is older:  # which is a long job by now, so only those wait who want its row
         newer.call("atomically", queries=["INSERT INTO purchase (buyer) VALUES (-1)"])
     holder.call("commit", "holder")

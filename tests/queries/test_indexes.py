@@ -36,7 +36,7 @@ from django_raftsqlite.backend.postgresql.inverted import (
 )
 from django_raftsqlite.backend.postgresql.inverted.declarations import is_served
 from django_raftsqlite.core.common.progress import Progress
-from django_raftsqlite.core.common.protocols import NEWEST
+from django_raftsqlite.core.common.protocols import NEWEST, OLDEST
 from django_raftsqlite.core.exceptions import TransactionConflict
 from django_raftsqlite.core.sqlite.service_tables import INVERTED
 from django_raftsqlite.http.dumps import dump
@@ -396,7 +396,7 @@ def test_a_rebuild_fills_an_index_that_an_earlier_release_left_empty(posts: Any)
 
 
 def test_an_index_is_built_under_an_old_protocol_and_serves_after_the_upgrade(tmp_path: Path) -> None:
-    with node_that_speaks(6, tmp_path):
+    with node_that_speaks(OLDEST, tmp_path):
         rows = created(post_model(), ({"tags": [n]} for n in range(max(commands.FEW_PENDING, 50))))
     with node_that_speaks(NEWEST, tmp_path):
         assert uses_index(rows.filter(tags__contains=["7"]))

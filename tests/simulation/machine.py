@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import apsw
 
-from django_raftsqlite.core.common.protocols import NEWEST
+from django_raftsqlite.core.common.protocols import NEWEST, OLDEST
 from django_raftsqlite.core.exceptions import HostLost
 from django_raftsqlite.core.node.api import ArchiveConfig, NodeConfig
 from django_raftsqlite.core.node.host import STOP_TIMEOUT_SECONDS, HostedNode
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-OLD, NEW = (1, NEWEST - 1), (1, NEWEST)
+OLD, NEW = (OLDEST, OLDEST), (OLDEST, NEWEST)
 """The ranges of protocol versions that the old and the new release of the program support."""
 SLOWEST, FASTEST = 0.9, 1.125
 """The extreme rates of the clocks that time read leases. Their ratio is the bound that docs/guarantees.md states."""

@@ -120,12 +120,6 @@ def test_a_cluster_that_reads_at_other_levels_has_no_leases():
         assert not list(cluster.folder.rglob("read-lease"))
 
 
-def test_below_protocol_6_every_read_asks_the_leader():
-    with mock.patch("tests.simulation.machine.NEW", (1, 5)), reading() as (cluster, reader):
-        assert reader.leased_share(lambda: durations(cluster, cluster.first, 0.3)) == 0
-        assert not cluster.first.members.read_lease_ms
-
-
 def test_a_holder_that_is_cut_off_misses_no_write_and_delays_one():
     with reading() as (cluster, reader):
         assert reader.holds_lease()

@@ -6,7 +6,6 @@ import re
 
 import pytest
 
-from django_raftsqlite.core.common.protocols import LOCK_MANAGER_SINCE
 from django_raftsqlite.core.exceptions import LeaseTimeout, TransactionConflict, Unavailable
 from django_raftsqlite.core.node.api import Ended
 from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT
@@ -322,19 +321,6 @@ def test_a_member_that_catches_up_by_snapshot_respects_the_locks():
         cluster.third.boot()
         cluster.wait(lambda: cluster.checks.snapshots, 4.0, "the member takes a copy")
         assert results(cluster, holder, cluster.begin(cluster.third, alone(FIRST))) == [[101], [102]]
-
-
-def test_transactions_keep_the_write_lease_until_all_members_have_the_lock_manager(monkeypatch):
-    monkeypatch.setattr("tests.simulation.machine.OLD", (1, LOCK_MANAGER_SINCE - 1))
-    with scripted(upgrade=True) as cluster:
-        waits = []
-        for machine in cluster.machines:
-            machine.restart_upgraded()
-            cluster.let_pass(3.0)
-            holder = hold(cluster, machine, FIRST, 2.0, on_view=False)
-            waits.append(round(cluster.do(cluster.first, alone(OTHER)).seconds))
-            assert results(cluster, holder) == [[100 + len(waits)]]
-        assert waits == [2, 2, 0]
 
 
 def test_a_long_job_lets_others_pass_during_an_upgrade_and_commits_after_it():

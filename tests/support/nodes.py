@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 from django_raftsqlite.core.common.clock import monotonic
-from django_raftsqlite.core.common.protocols import REFERENCE_SINCE
 from django_raftsqlite.core.node.api import NodeConfig
 from django_raftsqlite.core.node.host import HostedNode
 from django_raftsqlite.core.node.process import ProcessNode
@@ -107,7 +106,7 @@ class InProcessNodes:
             leader = self.host(self.leader())
             everybody = all(member.id for member in leader._driver.view.members)
             used, reference = leader._protocol.used, leader._applier.committed_state.reference
-            return everybody and used == leader.config.protocols[1] and (used < REFERENCE_SINCE or reference.build)
+            return everybody and used == leader.config.protocols[1] and reference.build
 
         eventually(known, "all members are known, and the newest protocol is in use")
         return self.settle()

@@ -506,7 +506,7 @@ class Node(Protocol):
         The token is 0 if the caller did not get the lock. The request does not wait for the lock, but does wait for
         the transaction that holds the write lease. If the caller is that transaction, it must pass its session's
         ``claim`` to avoid waiting for itself, and its statements are then run again. Raises the same errors as
-        :meth:`submit`, and NotSupportedError while a member's protocol version has no locks.
+        :meth:`submit`.
         """
 
     def begin(
@@ -642,7 +642,8 @@ class Backend(Protocol):
     def open_origin(self, origin: bytes, *, timeout: float) -> None:
         """Register an origin with the cluster, and return when this node has applied the registration.
 
-        The call may be repeated. Raises Unavailable and LeaseTimeout.
+        The cluster then uses a protocol that this release speaks. The call may be repeated. Raises Unavailable and
+        LeaseTimeout.
         """
 
     def close_origin(self, origin: bytes) -> None:
@@ -729,7 +730,7 @@ class Backend(Protocol):
         """Record in the database that the backup with the 16-byte id ``name`` was made from it. Idempotent.
 
         Return when this node has applied the record. The node then also has every write committed before the call.
-        Raises Unavailable, LeaseTimeout, and NotSupportedError while a member's protocol lacks such records.
+        Raises Unavailable and LeaseTimeout.
         """
 
     def snapshot(self, *, timeout: float) -> str:

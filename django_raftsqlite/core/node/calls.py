@@ -12,8 +12,8 @@ from typing import Any, TypeVar
 
 from ..common.clock import boottime, monotonic
 from ..common.interruptions import is_interruption, on_interruption
-from ..common.protocols import CLAIM_BACKUP_SINCE, LOCKS_SINCE, RESTORE_SINCE, VERIFY_SINCE
-from ..exceptions import Error, HostLost, NotSupportedError, OperationalError, Unavailable
+from ..common.protocols import OLDEST
+from ..exceptions import Error, HostLost, OperationalError, Unavailable
 from ..raft.config import RaftView
 from ..raft.driver import RaftDriver
 from ..raft.members import ChangeRefused
@@ -61,7 +61,6 @@ from .threads import Applied, Latch, Stopped
 APPLY_GRACE_SECONDS = 0.05  # the wait for a version that was seen elsewhere, before the leader is consulted
 ANSWER_GRACE_SECONDS = 0.5  # the leader refuses at the deadline, and the refusal needs a moment to arrive
 ABORT_GRACE_SECONDS = 5.0  # the extra wait for a request that the cluster is about to abort
-RAISE_GRACE_SECONDS = 2.0  # how long a node's first writes wait for the newest protocol
 LAST_WRITE_LOCK_SECONDS = 0.1  # how long a transaction may keep the write lock when the host is about to exit
 LAST_COMMIT_SECONDS = 1.0  # how long that host waits for COMMITs, which others could pass if they were resent
 INTERRUPTED_COMMIT_SECONDS = 0.5  # how long an interruption waits for a COMMIT, on which others may have built
@@ -120,25 +119,16 @@ class Calls:
         self._deadline_clock = DeadlineClock(config.apply_timeout)
         self._opening: set[bytes] = set()
         self._mutex = threading.Lock()
-        self._raised_by = inf
 
     def open_origin(self, origin: bytes, *, timeout: float) -> None:
         item = PendingItem(origin, self._deadline_clock.now() + timeout)
         self._order(item, self._open, "this process could not register with the cluster for its first write")
-        # A new cluster soon raises its protocol version. Wait for that, or the write would follow the oldest rules.
-        now = monotonic()
-        self._raised_by = min(self._raised_by, now + RAISE_GRACE_SECONDS)
-        until = min(self._raised_by, now + (item.deadline - self._deadline_clock.now()) / 2)
-        self._await_protocol(self.config.protocols[1], lambda: until - monotonic())
+        self._require_protocol(item.deadline - self._deadline_clock.now())
 
     def close_origin(self, origin: bytes) -> None:
         self._driver.call(self._leader_client.close_origin, origin)
 
     def execute(self, request: Request, *, timeout: float) -> Outcome:
-        if request.kind is ItemKind.RESTORE and not request.sent:
-            self._need(RESTORE_SINCE, "a restore", timeout=timeout)
-        if request.kind is ItemKind.LOCK and not request.sent:
-            self._need(LOCKS_SINCE, "a lock", timeout=timeout)
         attempt = PendingRequest(request, self._deadline_clock.now() + timeout)
         outcome = self._execute(attempt, timeout, lambda: self._submit(attempt))
         if self.config.holds_cache and request.kind is ItemKind.TRANSACTION:
@@ -496,7 +486,6 @@ class Calls:
 
     def verify(self, *, timeout: float) -> str:
         deadline = self._deadline_clock.now() + timeout
-        self._need(VERIFY_SINCE, "a verification", timeout=timeout)
         verification = os.urandom(16)
         item = PendingItem(verification, deadline, ItemKind.VERIFY)
         self._order(item, self._leader_client.open_origin, "the verification was not started")
@@ -504,7 +493,6 @@ class Calls:
 
     def claim_backup(self, name: bytes, *, timeout: float) -> None:
         deadline = self._deadline_clock.now() + timeout
-        self._need(CLAIM_BACKUP_SINCE, "marking a backup as this database's", timeout=timeout)
         item = PendingItem(name, deadline, ItemKind.CLAIM_BACKUP)
         self._order(item, self._open, "the backup was not recorded in the database")
 
@@ -606,30 +594,20 @@ class Calls:
     def note(self, counts: Mapping[str, int]) -> None:
         self._measures.metrics.note(counts)
 
-    def _need(self, protocol: int, what: str, *, timeout: float) -> None:
-        """Wait until the cluster uses at least this protocol version, or raise NotSupportedError naming ``what``."""
-        left = self._serving.countdown(timeout)
-        self._serving.require_content(left, await_leader=True)  # an empty file has the oldest protocol
-        lacking = self._await_protocol(protocol, left)
-        if lacking is not None:
-            why = ", ".join(describe_blockers(lacking)) or "the leader has not announced it yet"
-            raise NotSupportedError(
-                f"{what} needs protocol {protocol}; the cluster uses {self._protocol.used} until all its members "
-                f"speak {protocol}: {why}"
-            )
+    def _require_protocol(self, timeout: float) -> None:
+        """Wait until the cluster has left the protocols that this release only replays. Raises Unavailable.
 
-    def _await_protocol(self, protocol: int, left: Callable[[], float]) -> dict[str, int | None] | None:
-        """Wait until the cluster uses this protocol version, and return None.
-
-        Give up if the timeout expires, or if a member is known not to support the version. In that case, return the
-        members that prevent the upgrade, each with its newest version (None if unknown).
+        Every request needs an origin, so none is sent before that. Only a leader of 0.10.0 makes this wait, because
+        it keeps an older protocol until it has heard from all members.
         """
-        while self._protocol.used < protocol:
-            lacking = self._call_on_loop(lambda: self._protocol.blockers(protocol)) or {}
-            if left() <= 0 or any(newest is not None for newest in lacking.values()):
-                return lacking
-            self._applied.wait_for(lambda: self._protocol.used >= protocol, lambda: min(left(), RETRY_SECONDS))
-        return None
+        if not self._applied.wait_for(lambda: self._protocol.used >= OLDEST, self._serving.countdown(timeout)):
+            lacking = self._call_on_loop(lambda: self._protocol.blockers(OLDEST)) or {}
+            raise Unavailable(
+                f"this node writes only from protocol {OLDEST} on, and its cluster uses {self._protocol.used}: "
+                f"{', '.join(describe_blockers(lacking)) or 'the leader has not raised it yet'}. "
+                "Start all members with 0.10.0 or later",
+                "too slow",
+            )
 
     def _order(self, item: PendingItem, send: Callable[[PendingItem], object], failure: str) -> None:
         """Call ``send(item)`` on the loop thread to submit a log item, and wait until this node has applied it.

@@ -15,23 +15,20 @@ from typing import Any
 
 from ..common.clock import monotonic
 from ..common.interruptions import on_interruption
-from ..common.protocols import LOCKS_SINCE
 from ..exceptions import (
     CommitOutcomeUnknown,
     DataError,
     HostLost,
     LeaseTimeout,
-    NotSupportedError,
     OperationalError,
     Unavailable,
 )
 from ..sqlite.entry import Base, Fence, ItemKind, LoggedTransaction, Outcome, RequestId, Statements, Status
 from ..sqlite.replay.parts import Part, TransactionTooLarge, encode_part, encode_pieces
-from ..sqlite.tables import read_protocol
 from .api import Backend, BackendSession, Conflict, NodeConfig
 from .backends import MIN_WAIT_SECONDS, RETRY_SECONDS, Backends, left
 from .errors import raise_unless_done, unknown
-from .fences import VARIABLE, from_environment
+from .fences import from_environment
 from .messages.locks import ANY_TABLE, Access
 from .requests import EncodedRequest, OriginClosed, Request
 from .telemetry import tracing
@@ -177,7 +174,6 @@ class RequestSender:
         ``fields`` are the Transaction's other fields. The function raises DataError if the transaction is too large.
         """
         if self._fences:
-            self._need_locks()
             fences = (*self._fences, *fences)
 
         def encode(request: RequestId, low_water: int) -> EncodedRequest:
@@ -192,20 +188,6 @@ class RequestSender:
                 ) from error
 
         return encode
-
-    def _need_locks(self) -> None:
-        """Raise NotSupportedError if the cluster's protocol version is too old for writes that depend on a lock."""
-        readers = self._backends.readers
-        reader = readers.acquire()
-        try:
-            protocol = read_protocol(reader)
-        finally:
-            readers.release(reader)
-        if protocol < LOCKS_SINCE:
-            raise NotSupportedError(
-                f"the environment variable {VARIABLE} names a lock, but the cluster has no locks until it uses "
-                f"protocol {LOCKS_SINCE} (it uses {protocol}): unset it, or upgrade all members"
-            )
 
     def settle(
         self,

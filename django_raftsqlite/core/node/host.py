@@ -14,7 +14,6 @@ from math import inf
 from typing import Any
 
 from ..common.clock import monotonic
-from ..common.protocols import VERIFY_SINCE
 from ..common.timing import IDLE_TICK_SECONDS, TICK_SECONDS
 from ..exceptions import OperationalError
 from ..raft.clock import until_multiple
@@ -230,7 +229,7 @@ class HostedNode(Calls):
             log_time=self._log_time,
             deadline_clock=self._deadline_clock,
             health=self._health,
-            read_lease=ReadLeaseClient(lambda: applier.state.protocol, driver, self._lease_page),
+            read_lease=ReadLeaseClient(driver, self._lease_page),
             hint_file=HintFile(config.folder, config.mode),
             release_lease=self.release_lease,
             may_propose=self.may_propose,
@@ -485,9 +484,8 @@ class HostedNode(Calls):
 
     def order_verification(self) -> None:
         """Submit a log entry that makes all members hash their databases and compare the results."""
-        if self._protocol.used >= VERIFY_SINCE:
-            deadline = self._deadline_clock.now() + ORDER_INTERVAL_SECONDS
-            self._leader_client.open_origin(PendingItem(os.urandom(16), deadline, ItemKind.VERIFY))
+        deadline = self._deadline_clock.now() + ORDER_INTERVAL_SECONDS
+        self._leader_client.open_origin(PendingItem(os.urandom(16), deadline, ItemKind.VERIFY))
 
     def on_commit_announced(self) -> None:
         """Schedule the applying of newly committed entries.

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from ..common.protocols import OLDEST
+from ..raft.config import RaftView
 from ..raft.driver import RaftDriver
 from .interfaces import NodePart, Tick
 from .messages.members import MemberReport
@@ -25,6 +26,10 @@ class Protocol(NodePart):
     while every member is in contact and supports the version. The version is part of the replicated state and never
     decreases. From then on, a node without support for the version is not admitted, and a member that was downgraded
     stops at that entry.
+
+    A new cluster and an older release's data have a version below ``OLDEST``, which this release only replays. The
+    leader's first entry leaves that version without waiting for absent members, since none below ``OLDEST`` can
+    connect. Any of them may still lack a newer version, so that is used only if all members are there.
 
     ``supported`` holds this node's oldest and newest version. Any thread may read ``supported`` and :attr:`used`;
     everything else belongs to the loop thread.
@@ -50,10 +55,21 @@ class Protocol(NodePart):
         view = tick.view
         if view.role != "leader" or not view.established:
             return
+        if self.used < OLDEST:
+            self._begin(view)
+            return
         wanted = self._common()
         if wanted > self.used and self._raised != (view.term, wanted):
             self._raised = view.term, wanted
             self.leader.use_protocol(wanted, lambda: self._confirm(wanted))
+
+    def _begin(self, view: RaftView) -> None:
+        """Propose the first version that this release speaks, once the connected members have had time to report."""
+        awaits_reports = self.leader.is_new and not view.connected <= self.member_reports.recent().keys()
+        if self.leader.needs_protocol and not awaits_reports:
+            wanted = max(self._common(), OLDEST)
+            if self.leader.begin_protocol(wanted):
+                self.raft.expect_protocol(wanted)
 
     def _common(self) -> int:
         """Return the newest version that all members support, or 0 while a member's report is missing."""

@@ -13,7 +13,6 @@ from typing import Any, Protocol, TypeVar
 import msgpack
 
 from ..common import files
-from ..common.protocols import FLAT_SINCE
 from ..common.shortages import is_shortage
 from .config import RaftConfig, RaftView
 from .delivery import Delivery, Listener
@@ -485,10 +484,9 @@ class RaftDriver:
             if self._transport is not None:
                 self._transport.require_protocol(protocol)
             self._with_replica(lambda replica: replica.membership.pause_admissions(paused=False))
-            self._with_replica(self._use_flat_file)
 
     def _use_flat_file(self, replica: Replica) -> None:
-        if self._supported >= FLAT_SINCE and self.config.durable:
+        if self.config.durable:
             try:
                 replica.log.use_flat_file()
             except OSError as error:

@@ -10,6 +10,7 @@ The parts are listed in import order. Each part may import only from parts with 
    - ``free_space`` measures disk space and chooses the folder for SQLite's temporary files.
    - ``lock_modes`` defines the modes and keys of row locks.
    - ``matcher`` is the helper process that runs slow regular expression searches.
+   - ``rules`` says how the log entries of each protocol version are applied.
    - ``service_tables`` has all that the core knows about the tables of the services.
    - ``tables`` reads and writes the internal tables in the database file.
    - ``text`` tokenizes SQL and splits scripts into statements.

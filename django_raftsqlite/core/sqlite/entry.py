@@ -17,7 +17,6 @@ from typing import Any, NamedTuple, Protocol
 
 import msgpack
 
-from ..common import protocols
 from .errors import MalformedEntry, StatementError
 
 new_packer = partial(msgpack.Packer, unicode_errors="surrogatepass", buf_size=512)
@@ -54,7 +53,7 @@ class RequestId(NamedTuple):
 class Counts(NamedTuple):
     """The results of `last_insert_rowid()`, `changes()` and `total_changes()`.
 
-    A negative ``changes`` is the complement of the count, and asks to set SQLite's own (``SET_CHANGES_SINCE``).
+    A negative ``changes`` is the complement of the count, and asks to set SQLite's own.
     """
 
     rowid: int
@@ -68,7 +67,7 @@ class Statement(NamedTuple):
     ``clock`` is the wall clock in milliseconds since the Unix epoch, and ``seed`` is 63 random bits. ``expect`` is
     the :func:`result_digest` (8 bytes) of the result that the application saw, or None if it has seen no result yet.
     If the statement calls `changes()` or a related function, ``counts`` holds their values on the issuing connection
-    before the statement (from protocol version ``COUNTS_SINCE`` on).
+    before the statement.
     """
 
     sql: str
@@ -229,7 +228,7 @@ class ChangeFormat(enum.IntEnum):
     TABLES = 3
     """The kind of digest that hashes whole tables, for a dry run whose changes could not be recorded."""
     BY_KEY = 4
-    """The kind of digest that hashes small changes by their keys, from ``KEYED_DIGESTS_SINCE`` on."""
+    """The kind of digest that hashes small changes by their keys, from protocol 10 on."""
 
 
 class SeenChanges(NamedTuple):
@@ -302,7 +301,7 @@ class LoggedTransaction:
     """The unit that is applied atomically: one autocommit statement, or the net writes of an ``atomic()`` block.
 
     - ``base`` is the state that the transaction was written against, or None for an autocommit statement.
-    - ``preconditions`` is set for a write set, which needs no base (since ``LOCK_MANAGER_SINCE``).
+    - ``preconditions`` is set for a write set, which needs no base.
     - ``definitions`` is set for a direct write: the count of schema changes (see :class:`~.tables.State`) when the
       write was judged safe without a dry run. The write is not applied if the count has changed since.
     - ``pragmas`` holds the connection's pragmas that differ from their defaults, such as ``{"foreign_keys": 0}``.
@@ -310,9 +309,9 @@ class LoggedTransaction:
       are discarded.
     - ``solo`` means that the transaction needs a log entry to itself.
     - ``groups`` is set if the request carries several independent autocommit writes, and holds the number of
-      statements in each. A failed write is rolled back, and the others are kept (since ``GROUPS_SINCE``).
-    - ``fences`` lists the locks that must be held when the transaction is applied (since ``LOCKS_SINCE``).
-    - ``row_claim`` takes effect if the transaction is applied (since ``ROW_LOCKS_SINCE``).
+      statements in each. A failed write is rolled back, and the others are kept.
+    - ``fences`` lists the locks that must be held when the transaction is applied.
+    - ``row_claim`` takes effect if the transaction is applied. Only old logs have one.
     """
 
     request: RequestId
@@ -359,23 +358,6 @@ class ItemKind(enum.IntEnum):
 
 
 _kind = cache(ItemKind)
-
-
-SINCE = {
-    ItemKind.VERIFY: protocols.VERIFY_SINCE,
-    ItemKind.LINEAGE: protocols.RESTORE_SINCE,
-    ItemKind.RESTORE: protocols.RESTORE_SINCE,
-    ItemKind.BEGIN_ARCHIVE: protocols.ARCHIVE_SINCE,
-    ItemKind.SEEN: protocols.SEEN_SINCE,
-    ItemKind.CLAIM_BACKUP: protocols.CLAIM_BACKUP_SINCE,
-    ItemKind.LEAVE_ARCHIVE: protocols.LEAVE_ARCHIVE_SINCE,
-    ItemKind.LOCK: protocols.LOCKS_SINCE,
-    ItemKind.ABORT: protocols.ABORT_RECORDS_SINCE,
-    ItemKind.REFUSAL: protocols.LOCK_MANAGER_SINCE,
-    ItemKind.LOCK_STATE: protocols.LOCK_MANAGER_SINCE,
-    ItemKind.REFERENCE: protocols.REFERENCE_SINCE,
-}
-"""The first protocol version that allows each kind of item in the log. Unlisted kinds are allowed in version 1."""
 
 
 class Item(NamedTuple):
@@ -441,7 +423,7 @@ class Entry:
     """A log entry. ``time`` is the leader's log time in ms, which never decreases.
 
     ``clock`` is the leader's wall clock in ms since the Unix epoch. It is used for point-in-time restores, and as the
-    starting value of fencing tokens after a restore. ``clock`` is 0 before protocol version ``CLOCK_SINCE``, and
+    starting value of fencing tokens after a restore. ``clock`` is 0 under protocol 1, and
     in an entry that no leader wrote.
     """
 

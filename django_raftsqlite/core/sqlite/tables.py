@@ -95,8 +95,8 @@ class State:
     - ``time`` is the log time in ms since the cluster began, and never decreases.
     - ``digest`` (32 bytes) is a running hash of all applied requests, in order.
     - ``protocol`` is the cluster's protocol version, which never decreases. It changes rarely and has its own table.
-    - ``definitions`` counts schema-changing transactions and restores, from protocol version
-      ``DEFINITIONS_SINCE`` on. Unlike SQLite's `schema_version`, it is the same on all nodes.
+    - ``definitions`` counts schema-changing transactions and restores, from protocol version 3
+      on. Unlike SQLite's `schema_version`, it is the same on all nodes.
     """
 
     applied_index: int = 0

@@ -7,7 +7,6 @@ from django.db import connections
 
 from ...backend.migrating.watches import EXISTS, POSITIONS
 from ...backend.postgresql.marker import look_up
-from ...core.common.protocols import COMPARING_WATCHES_SINCE
 from ..arguments import Verbs, add_database
 from ..context import Context, command_errors
 
@@ -29,5 +28,3 @@ def run(context: Context) -> None:
             raise CommandError(f"the consumer {name!r} has no position in {context.alias}. Those with one: {others}")
         look_up(connection, f"DELETE FROM {POSITIONS} WHERE name = ?", name)
     context.inform(f'The consumer "{name}" of {context.alias} was reset. Its next batch tells it to reload.')
-    if context.status()["protocol"]["used"] < COMPARING_WATCHES_SINCE:
-        context.warn("A busy consumer of release 0.9.0 undoes a reset. Repeat it when all machines are upgraded.")

@@ -23,7 +23,7 @@ from ...core.common.clock import monotonic
 from ...core.common.encryption import OPTION, KeyFile, Undecryptable, UnusableKey
 from ...core.common.progress import SILENT, Progress
 from ...core.common.temporary import SCRATCH, abandoned, locked_folder, mark_in_use
-from ...core.exceptions import Error, LeaseTimeout, NotSupportedError, Unavailable
+from ...core.exceptions import Error, LeaseTimeout, Unavailable
 from ...core.node.api import NodeConfig
 from ...core.node.disk_space import MAX_FLOOR_BYTES, SHARE
 from ...core.node.integrity.suspect import SuspectMarker
@@ -207,7 +207,7 @@ class _BackupRun:
         """Record in the database that the backup is its own. Returns the reason if that fails."""
         try:
             open_node(self.config).claim_backup(bytes.fromhex(identity), timeout=self.config.timeout)
-        except (Unavailable, LeaseTimeout, NotSupportedError) as error:
+        except (Unavailable, LeaseTimeout) as error:
             return error
         return None
 

@@ -202,16 +202,14 @@ def test_the_list_finds_what_a_restore_finds_and_an_empty_variable_names_no_dire
 
 
 def test_a_backup_that_the_database_could_not_be_told_of_is_taken_and_stays(site: NewNode, kept: Path) -> None:
-    """While a member runs the first release; or while somebody's transaction keeps all others from writing."""
-    old = site("old", protocols=(1, 2))
-    assert "until it is adopted" in command(old, "backup", str(kept), "--keep", "1")
-    back_up(old, kept, "--keep", "1")
-    assert len(names(kept)) == 2
+    """So it is while somebody's transaction keeps all others from writing."""
     busy = site("busy", timeout=0.5)
     connection = dbapi.connect(busy, node=open_node(busy))
     connection.execute("BEGIN IMMEDIATE")
     connection.execute("DELETE FROM t")
-    name = back_up(busy, kept)
+    assert "until it is adopted" in command(busy, "backup", str(kept), "--keep", "1")
+    name = back_up(busy, kept, "--keep", "1")
+    assert len(names(kept)) == 2
     connection.execute("COMMIT")
     connection.close()
     command(busy, "backups", str(kept), "--adopt", name)

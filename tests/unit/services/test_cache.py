@@ -10,7 +10,6 @@ import warnings
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -719,19 +718,6 @@ def test_a_table_that_is_gone_is_made_again(cache: GroupCache, node: ProcessNode
     write(node, f"DROP TABLE {TABLE}")
     cache.set("a", 4)
     assert rows(node, cache, "value") == [4]
-
-
-def test_a_cluster_whose_protocol_has_no_cache_refuses_writes(tmp_path: Path) -> None:
-    name = tmp_path / "old.sqlite3"
-    settings = {**connections.settings["default"], "NAME": str(name), "OPTIONS": {"timeout": 0.5}, TEST: True}
-    open_node(replace(configure("old", settings).node, protocols=(1, 2)))
-    connections.settings["old"] = settings
-    try:
-        with pytest.raises(errors.Unavailable, match="upgrade all members"):
-            GroupCache("old", {}).set("a", 1)
-    finally:
-        close_node(name)
-        del connections.settings["old"]
 
 
 def test_a_forked_child_uses_the_cache(cache: GroupCache) -> None:

@@ -7,7 +7,7 @@ from functools import partial
 from math import inf
 
 from ...common.clock import monotonic
-from ...common.protocols import REFERENCE_SINCE
+from ...common.protocols import OLDEST
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ...sqlite.tables import Reference
@@ -90,7 +90,7 @@ class SqliteMove(NodePart):
         confirmation = self._confirmation
         state = self._applier.committed_state
         leads = view.role == "leader" and view.established
-        if leads and state.protocol >= REFERENCE_SINCE:
+        if leads and state.protocol >= OLDEST:
             self._choose(view, reports, state.reference)
             self._back_up(state.reference.since)
         # A member that is copying the database needs the digests of all entries that the log holds for it.

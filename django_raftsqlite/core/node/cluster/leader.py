@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Mapping
 import msgpack
 
 from ...common.clock import monotonic
-from ...common.protocols import CLOCK_SINCE
+from ...common.protocols import OLDEST
 from ...common.timing import RECLAIM_SECONDS
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
@@ -55,12 +55,18 @@ def waits_for_copies(members: Collection[str]) -> str:
     )
 
 
+def _protocol_item(protocol: int) -> Item:
+    return Item(ItemKind.PROTOCOL, msgpack.packb([protocol]))
+
+
 class Leader:
     """The component that orders writes and grants the write lease while this node leads, and is idle otherwise.
 
     A new leader does not know which node holds the lease. Until the members have resent their claims and pending
     requests, only its COMMITs enter the log, and no lease or row lock is granted. Otherwise the rows that a
     transaction has read under the lease could change. The wait is short, because safety does not depend on it.
+
+    In a new cluster, or with an older release's data, it proposes and grants nothing before :meth:`begin_protocol`.
 
     - ``view`` is kept up to date by :class:`~.leader_client.LeaderClient`.
     - ``answer(member, message)`` sends a message to a member, which may be this one.
@@ -110,6 +116,7 @@ class Leader:
         self._arrived = False
         self._lease_requests: dict[str, int] = {}  # for each member, the barrier that asks for a read lease
         self._confirm_protocol: Callable[[], bool] = lambda: True
+        self._first_protocol_term = 0  # the term in which this node has proposed its first protocol
 
     def on_view(self, view: RaftView) -> None:
         """Handle a change of this member's role, term or connections to other members."""
@@ -216,7 +223,7 @@ class Leader:
         """As the leader, propose an extra log entry so that locks can expire in an idle cluster.
 
         The clock by which locks expire advances only when an entry is applied. Any entry would do, so this one is the
-        routine cleanup of :meth:`expire_parts`, which every release understands.
+        routine cleanup of :meth:`expire_parts`.
         """
         self.expire_parts(LOCK_TICK)
 
@@ -239,7 +246,27 @@ class Leader:
         ``confirm`` is called just before the entry is proposed, and returns whether all members support the version.
         """
         self._confirm_protocol = confirm
-        self._submit(b"protocol", Item(ItemKind.PROTOCOL, msgpack.packb([protocol])))
+        self._submit(b"protocol", _protocol_item(protocol))
+
+    @property
+    def is_new(self) -> bool:
+        """Whether the time in which the members must answer a new leader is still running."""
+        return monotonic() < self._wait_until
+
+    @property
+    def needs_protocol(self) -> bool:
+        """Whether the next entry would be applied under a protocol that this release only replays."""
+        return self._protocol_used() < OLDEST and self._first_protocol_term != self.view.term
+
+    def begin_protocol(self, protocol: int) -> bool:
+        """As the leader, propose this protocol version ahead of all that is queued. Return False if it cannot now."""
+        if not self._is_active or self._health.stuck is not None or not self._may_propose():
+            return False
+        write = QueuedItem(b"first protocol", _protocol_item(protocol), False, "", float("inf"))
+        if not self._append(self.row_locks.judge([write], self._raft.view.last_index + 1), [write], solo=False):
+            return False
+        self._first_protocol_term = self.view.term
+        return True
 
     def use_sqlite(self, build: str, moving: bool) -> None:
         """As the leader, propose a :class:`~...sqlite.tables.Reference`."""
@@ -271,7 +298,7 @@ class Leader:
     def dispatch(self) -> None:
         """Propose the next entry, grant row locks and the lease, and notify its holder of waiting requests."""
         self._arrived = False
-        if self.view.role != "leader" or not self.view.established or self.stopped or not self._log_time.known:
+        if not self._is_active or self.needs_protocol:
             return
         waits = self._follow_lease()
         if self.sequencer or self.sequencer.holder:
@@ -279,9 +306,13 @@ class Leader:
             self._pass_lease(grants=not waits)
         self.row_locks.send_answers()
 
+    @property
+    def _is_active(self) -> bool:
+        return self.view.role == "leader" and self.view.established and not self.stopped and self._log_time.known
+
     def _follow_lease(self) -> bool:
         """Tell the lock manager whether it may grant. Return whether this leader still waits for the members."""
-        waits = monotonic() < self._wait_until and bool(self._awaited_members or self.row_locks.awaits_reports)
+        waits = self.is_new and bool(self._awaited_members or self.row_locks.awaits_reports)
         self.row_locks.follow_lease(may_grant=not waits)
         return waits
 
@@ -303,7 +334,7 @@ class Leader:
 
     def _append(self, items: list[Item], batch: list[QueuedItem], *, solo: bool) -> bool:
         self._time = max(self._time, self._log_time.now())
-        wall = time.time_ns() // 1_000_000 if self._protocol_used() >= CLOCK_SINCE else 0
+        wall = time.time_ns() // 1_000_000
         place = self._raft.propose(encode_entry(Entry(self._time, tuple(items), solo, wall)))
         if place is None:
             return False

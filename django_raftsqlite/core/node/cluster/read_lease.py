@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from ...common.protocols import READ_LEASES_SINCE
 from ...raft.driver import RaftDriver
 from ..messages.members import BarrierAnswer
 
@@ -22,8 +21,7 @@ class ReadLeaseClient:
     ``wanted`` makes the next barrier ask, and ``renew`` must start such a barrier. Owned by the loop thread.
     """
 
-    def __init__(self, protocol_used: Callable[[], int], driver: RaftDriver, page: PageWriter) -> None:
-        self._protocol_used = protocol_used
+    def __init__(self, driver: RaftDriver, page: PageWriter) -> None:
         self._driver = driver
         self._page = page
         self.renew: Callable[[], object] = lambda: None
@@ -32,7 +30,7 @@ class ReadLeaseClient:
 
     def begin_barrier(self, *, healthy: bool) -> None:
         """Decide whether the barrier that is about to be sent for the first time asks for a lease."""
-        self._asking = self.wanted and healthy and self._protocol_used() >= READ_LEASES_SINCE
+        self._asking = self.wanted and healthy
         self.wanted = False
         if self._asking:
             self._ever_asked = True

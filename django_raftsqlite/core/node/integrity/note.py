@@ -10,7 +10,7 @@ from typing import Any
 
 import apsw
 
-from ...common import files
+from ...common import files, old_files
 from ...common.disks import NO_SPACE_ERRNOS
 from ...common.interruptions import suppress
 from ...sqlite.file import wal
@@ -24,8 +24,6 @@ REPLACED = FileIdentity(b"", -1, b"")
 logger = logging.getLogger("django_raftsqlite.node")
 
 NAME = "file.json"
-FORMER = "stopped.json"
-"""The name of the file that the first release wrote instead of ``file.json``, with file sizes and times."""
 
 
 class FileNote:
@@ -79,18 +77,12 @@ class FileNote:
 
     def _read(self) -> dict[str, Any] | None:
         with suppress(OSError, ValueError, KeyError, TypeError):
-            stored = json.loads((self._path.with_name(FORMER)).read_text())
-            # If a note in the old format exists, the old release ran last, so that note takes precedence.
-            kept = {"boot": stored["boot"], "complete": True, "synced": "files" in stored}
-            return {**kept, "touched": None, "whole": None, "written": None}
-        with suppress(OSError, ValueError, KeyError, TypeError):
-            stored = json.loads(self._path.read_text())
+            found = old_files.read_stop_note(self._config.folder) or json.loads(self._path.read_text())
+            stored = old_files.upgrade_file_note(found)
             whole = _loaded(stored["whole"])
-            whole = None if whole == REPLACED else whole  # earlier releases stored that guess, even for a hard link
-            kept = {key: stored[key] for key in ("boot", "complete", "synced", "touched")}
-            kept |= {key: stored.get(key) for key in ("new", "disputed")}
-            kept["expected"] = stored.get("expected") and Expected(*stored["expected"])
-            return {**kept, "whole": whole, "written": _loaded(stored.get("written")) or whole}
+            kept = {key: stored[key] for key in ("boot", "complete", "synced", "touched", "new", "disputed")}
+            kept["expected"] = stored["expected"] and Expected(*stored["expected"])
+            return {**kept, "whole": whole, "written": _loaded(stored["written"]) or whole}
         return None
 
     def _find_change(self, left: FileIdentity | None, expected: Expected | None) -> str | None:
@@ -153,7 +145,7 @@ class FileNote:
             return
         self._begun = True
         self._put(durable=self._config.durable)
-        self._path.with_name(FORMER).unlink(missing_ok=True)
+        old_files.delete_stop_note(self._config.folder)
 
     def caught_up(self) -> None:
         """Record that the database file has regained any writes that it lost in a power failure. Raises OSError."""

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
-from ...common import files
+from ...common import files, old_files
 from ...common.clock import monotonic
 from ...exceptions import Unavailable
 from ..api import NodeConfig
@@ -71,7 +71,7 @@ class SuspectMarker:
         self.removed = False
         self.generation = 0
         self.applied = 0
-        self.digest: str | None = None  # earlier releases recorded none
+        self.digest: str | None = None
         self._reload()
 
     def permit(self) -> int:
@@ -126,7 +126,7 @@ class SuspectMarker:
         try:
             with self._path.open() as file:
                 status = os.fstat(file.fileno())
-                content = json.load(file)
+                content = old_files.upgrade_suspect_marker(json.load(file))
         except FileNotFoundError:
             self._seen = None
             self.reason = None
@@ -135,9 +135,9 @@ class SuspectMarker:
         generation = int(content["generation"])
         self.reason = content["reason"]
         self.generation = generation
-        self.removed = bool(content.get("removed"))
-        applied = int(content.get("applied", 0))
-        self.digest = content.get("digest")
+        self.removed = bool(content["removed"])
+        applied = int(content["applied"])
+        self.digest = content["digest"]
         self.applied = applied
         self._seen = status.st_ino, status.st_mtime_ns, status.st_size
 

@@ -15,7 +15,6 @@ from typing import Any
 from ...common.clock import monotonic
 from ...common.encryption import NO_KEY, OPTION, KeyFile, UnusableKey
 from ...common.interruptions import InternalTimeoutError
-from ...common.protocols import ARCHIVE_SINCE, ENCRYPTED_ARCHIVE_SINCE, LEAVE_ARCHIVE_SINCE
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ...raft.storage.abort_records import AbortPhase
@@ -245,15 +244,13 @@ class Archiver(NodePart):
         """Begin an archive, leave it, inspect it, or ship entries to it, as a leader that is not busy."""
         archive = self._applier.archive
         if archive is None:
-            if self._applier.state.protocol >= ARCHIVE_SINCE:
-                self._due = now + self._config.interval
-                self._leader.begin_archive(os.urandom(16))
+            self._due = now + self._config.interval
+            self._leader.begin_archive(os.urandom(16))
         elif not self._driver.has_quorum_contact:
             return
         elif self._parted is not None and self._parted[0] == archive.name:
             self._due = now + self._config.interval
-            if self._applier.state.protocol >= LEAVE_ARCHIVE_SINCE:
-                self._leader.leave_archive(archive.name, os.urandom(16), self._parted[1])
+            self._leader.leave_archive(archive.name, os.urandom(16), self._parted[1])
         elif self._term != view.term or self._name != archive.name:
             self._inspect_archive(archive, view)
         elif (obstacle := self._obstacle()) is not None:
@@ -264,8 +261,6 @@ class Archiver(NodePart):
 
     def _obstacle(self) -> str | None:
         """Return why a segment can be uploaded neither encrypted nor plain, if that is so."""
-        if self._key and self._applier.state.protocol < ENCRYPTED_ARCHIVE_SINCE:
-            return f"{OPTION} needs the protocol {ENCRYPTED_ARCHIVE_SINCE}: finish the upgrade of all members"
         if not self._key and any(self._of_members("keys", []).values()):
             return f"other members have {OPTION}: set it on {self._driver.config.address} too"
         return None

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import os
-import re
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -14,6 +13,7 @@ from typing import Any, Protocol
 
 from ...common import files
 from ...common.clock import monotonic
+from ...common.old_files import is_unnumbered_snapshot
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ...sqlite.file.copying import Layout, NoSpace, need_space
@@ -380,9 +380,5 @@ class SnapshotTarget:
 
 
 def _index_of(path: Path) -> int:
-    """Return the log index in the name of a partly received snapshot file.
-
-    The first release put no index in the name. Return -1 for such a file, so that the file counts as outdated.
-    """
-    found = re.match(r"snapshot-(\d+)-", path.name)
-    return int(found[1]) if found else -1
+    """Return the log index in the name of a partly received snapshot file, or -1, which counts as outdated."""
+    return -1 if is_unnumbered_snapshot(path) else int(path.name.split("-")[1])

@@ -25,7 +25,7 @@ logger = logging.getLogger("django_raftsqlite.node")
 
 NAME = "uses.json"
 
-REFERENCE = "reference"  # the fact that names the cluster's SQLite: empty until there is one, and absent in 0.9.0
+REFERENCE = "reference"  # the fact that names the cluster's SQLite: empty until there is one
 _OF_SQLITE = frozenset({"architecture", "sqlite", "sqlite build", "sqlite limits", "sqlite settings"})
 _CLUSTER_NAME = "group"
 _SHOWN = 3
@@ -139,9 +139,8 @@ def _of_cluster_names(here: Hello, there: Hello) -> Iterator[Mismatch]:
 
 def _of_sqlite(here: Hello, there: Hello) -> Iterator[Mismatch]:
     """Yield the first difference of the two SQLites, which explains the others."""
-    references = [side.facts.get(REFERENCE) for side in (here, there)]
-    fatal = None in references or not any(references)
-    advice = "install the same wheel of apsw on both, until the cluster runs with 0.10.0 on all members: " * fatal
+    fatal = not any(side.facts.get(REFERENCE) for side in (here, there))
+    advice = "install the same wheel of apsw on both, until the cluster has chosen its SQLite: " * fatal
     for name in sorted(_OF_SQLITE & here.facts.keys() & there.facts.keys()):
         ours, theirs = (set(side.facts[name].split()) for side in (here, there))
         if ours != theirs:

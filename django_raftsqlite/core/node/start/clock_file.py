@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from ...common import files
+from ...common import files, old_files
 from ...common.clock import monotonic
 from ...common.interruptions import raise_if_interruption
 from ...exceptions import Unavailable
@@ -90,8 +90,7 @@ def read(folder: Path) -> Reading | None:
     """Return the content of the clock file in ``folder``, or None if the file is missing or invalid."""
     path = folder / NAME
     try:
-        written = {"wall": path.stat().st_mtime_ns // 1_000_000}  # before format 12, the file has no wall clock
-        reading = Reading(**written | json.loads(path.read_text()))
+        reading = Reading(**old_files.upgrade_clock_file(json.loads(path.read_text()), path.stat().st_mtime_ns))
         if reading.downtime is not None:
             reading = reading._replace(downtime=Downtime(*reading.downtime))
     except (OSError, ValueError, TypeError) as error:

@@ -6,9 +6,8 @@ import json
 import logging
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
-from ...common import files
+from ...common import files, old_files
 from ...raft.members import Members
 from ..api import NodeConfig
 
@@ -55,9 +54,9 @@ def write(config: NodeConfig, members: Members, member_id: bytes) -> None:
 def read(folder: Path) -> Roster | None:
     """Return the stored members, or None if the file is missing or invalid."""
     try:
-        content: Any = json.loads((folder / NAME).read_text())
+        content = old_files.upgrade_members_file(json.loads((folder / NAME).read_text()))
         roles = {str(address): str(role) for address, role in content["members"].items()}
-        return Roster(roles, len(roles) > 1 or bool(content.get("several")), bool(content.get("was_sole_voter")))
+        return Roster(roles, len(roles) > 1 or bool(content["several"]), bool(content["was_sole_voter"]))
     except (OSError, ValueError, KeyError, AttributeError, TypeError):
         return None
 

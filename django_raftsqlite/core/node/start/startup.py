@@ -255,5 +255,6 @@ def raft_config(config: NodeConfig, protocol: int, *, unlogged: int) -> RaftConf
         second_secret=config.second_secret,
         # No peer can connect to a closed node, and an adopted database does not indicate a lost disk.
         founding_delay=0.0 if config.closed or unlogged else config.founding_delay,
-        protocols=(max(config.protocols[0], protocol), config.protocols[1]),
+        # Even below the oldest that we speak: an old member then gets as far as the refusal that names the way.
+        protocols=(protocol, config.protocols[1]),
     )

@@ -19,6 +19,7 @@ from ...common import files
 from ...common.clock import monotonic
 from ...common.disks import NO_SPACE_ERRNOS, free_bytes
 from ...common.file_locks import LockableFile, keep_exclusive_lock
+from ...common.old_files import upgrade_log
 from ...common.priority import PRIORITY
 from ...common.unhooked import UnhookedConnection
 from ..members import Members
@@ -261,6 +262,8 @@ class RaftLog(Journal):  # type: ignore[misc]
         self.had_abort_records: bool = application == _APPLICATION_ID_ABORT_RECORDS
         if self.had_abort_records:
             application = _APPLICATION_ID
+        if application == _APPLICATION_ID:
+            version = upgrade_log(self._execute, version, _MEMBERS)
         if (application, version) == (0, 0):
             for statement in _SCHEMA.strip().split(";\n"):
                 self._execute(statement)
@@ -269,9 +272,6 @@ class RaftLog(Journal):  # type: ignore[misc]
             self._execute(f"PRAGMA user_version={_FORMAT}")
             self._set("first_index", b"1")
             self._set("member_id", secrets.token_bytes(16))
-        elif (application, version) == (_APPLICATION_ID, 1):
-            self._execute(_MEMBERS)
-            self._execute(f"PRAGMA user_version={_FORMAT}")
         elif (application, version) == (_APPLICATION_ID, _FORMAT_FLAT):
             self._take_in_flat_file()
         elif (application, version) != (_APPLICATION_ID, _FORMAT):

@@ -12,7 +12,6 @@ import apsw
 from ...common import interruptions
 from ...common.disks import free_bytes
 from ...common.interruptions import clear_frames, is_interruption, raise_if_interruption
-from ...common.protocols import COUNTS_SINCE, KEYED_DIGESTS_SINCE, SEEN_SINCE, TABLE_DIGESTS_SINCE
 from ..determinism.connections import SQLiteConnection, open_writer
 from ..determinism.functions import Registrar
 from ..determinism.names import registrations
@@ -69,7 +68,7 @@ class SpeculativeConnection:
         self._records = self._disturbed = False
         self.changed_schema = False  # since begin()
         self._on_top = self._takes_locks = False
-        self._protocol = self._definitions = 0
+        self._definitions = 0
         self._locking: Locking | None = None
         self._keys: dict[str, TableKeys | None] = {}
         self._has_physical_reads = cache(partial(has_physical_reads, self._connection))
@@ -92,7 +91,7 @@ class SpeculativeConnection:
             connection.execute("BEGIN IMMEDIATE")
             self._pragmas.set_within(state)
             lineage = self.base and self.base.lineage
-            self.base, self._protocol, definitions = read_place(connection)
+            self.base, _, definitions = read_place(connection)
             if not definitions or definitions != self._definitions or lineage != self.base.lineage:
                 self._forget_schema()  # a count of 0, or another lineage's, says nothing
             if definitions != self._definitions:
@@ -122,18 +121,16 @@ class SpeculativeConnection:
         self._takes_locks = takes_locks
         if takes_locks or meets_locks:
             self._locking = Locking(self._connection, self._recorder, self._keys_of, takes_locks=takes_locks)
-        self._records = self._protocol >= SEEN_SINCE
-        compares = self._has_foreign_functions and self._protocol >= TABLE_DIGESTS_SINCE
-        self._reached = ReachedTables(self._connection) if compares else None
+        self._records = True
+        self._reached = ReachedTables(self._connection) if self._has_foreign_functions else None
 
     def seen(self) -> SeenChanges | None:
         """Return a hash of the rows that the transaction has changed, which each node checks when it applies that.
 
-        Return None if there is nothing to compare, as when the cluster's protocol is too old.
-        Raises apsw.InterruptError.
+        Return None if there is nothing to compare. Raises apsw.InterruptError.
         """
         disturbed = self._disturbed or bool(self._locking and self._locking.undid_changes)
-        seen = self._recorder.seen(disturbed=disturbed, keyed=self._protocol >= KEYED_DIGESTS_SINCE)
+        seen = self._recorder.seen(disturbed=disturbed)
         if self._reached is not None and (seen is None or not seen.digest):
             return self._reached.seen() or seen
         return seen
@@ -301,7 +298,7 @@ class SpeculativeConnection:
             connection.execute("ROLLBACK")
 
     def _restart_counters(self) -> None:
-        self._connection.counters.restart(marked=self._protocol >= COUNTS_SINCE)
+        self._connection.counters.restart(marked=True)
 
     def interrupt(self) -> None:
         """Interrupt the running statement. Any thread may call this method."""

@@ -115,13 +115,12 @@ class Recorder:
         session.changeset_stream(update)
         return True
 
-    def seen(self, *, disturbed: bool, keyed: bool) -> SeenChanges | None:
+    def seen(self, *, disturbed: bool) -> SeenChanges | None:
         """Return a hash of the rows changed in a dry run, which each node checks when it applies the transaction.
 
         The result has no hash if the changes could not be recorded, and is None if no comparison is possible for
         another reason. Pass ``disturbed`` if the dry run rolled back some of its changes. The nodes never make those
-        changes, and may list the rows in a different order, so the hash then ignores the order. ``keyed`` is as for
-        :meth:`feed`.
+        changes, and may list the rows in a different order, so the hash then ignores the order.
         """
         session = self._session
         if session is None:
@@ -129,20 +128,20 @@ class Recorder:
         if not self.complete:
             return SeenChanges(ChangeFormat.COUNTED, b"")
         try:
-            return self._seen(session, disturbed, keyed)
+            return self._seen(session, disturbed)
         except apsw.SQLError:
             return SeenChanges(ChangeFormat.COUNTED, b"")
 
-    def _seen(self, session: apsw.Session, disturbed: bool, keyed: bool) -> SeenChanges | None:
+    def _seen(self, session: apsw.Session, disturbed: bool) -> SeenChanges | None:
         if disturbed:
             by_row = self.by_row() if session.changeset_size < _MAX_BY_ROW_BYTES else None
             if by_row is None or _may_list_undone(session) or _may_list_undone_key(session, self._connection):
                 return None
-            if not keyed or session.changeset_size >= _STREAM_ABOVE:
+            if session.changeset_size >= _STREAM_ABOVE:
                 return SeenChanges(ChangeFormat.BY_ROW, by_row)
         digest = hashlib.blake2b(digest_size=32)
-        self.feed(digest, keyed=keyed)
-        return SeenChanges(ChangeFormat.BY_KEY if keyed else ChangeFormat.RECORDED, digest.digest()[:SEEN_BYTES])
+        self.feed(digest, keyed=True)
+        return SeenChanges(ChangeFormat.BY_KEY, digest.digest()[:SEEN_BYTES])
 
     def by_row(self) -> bytes | None:
         """Return a hash of the changed rows that ignores their order, which rolled-back changes can affect.

@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 import apsw
 import msgpack
 
-from ...common.protocols import DEFINITIONS_SINCE, LOCKS_SINCE, REBUILT_INDEXES_SINCE
 from ..entry import Item, ItemKind, LoggedTransaction, Outcome, RequestId, RowClaimChange, Status, encode_outcome
 from ..errors import MalformedEntry
+from ..rules import Rules, rules_of
 from ..tables import Archive, Reference, State, save_reference
 from .digest import feed_outcome, new_digest
 from .indexes import rebuild_or_log
@@ -42,10 +42,15 @@ class Draft:
     redefined: bool = False
     partial: bool = False  # the digest leaves changed rows out
 
+    @property
+    def rules(self) -> Rules:
+        """The rules by which the next item is applied."""
+        return rules_of(self.state.protocol)
+
     def defined(self) -> None:
         """Record that the schema has changed."""
         self.redefined = True
-        if self.state.protocol >= DEFINITIONS_SINCE:
+        if self.rules.counts_definitions:
             self.state.definitions += 1
 
     def record(self, decision: Decision, request: RequestId) -> None:
@@ -115,7 +120,7 @@ class Draft:
     def change_row_claim(self, connection: apsw.Connection, change: RowClaimChange) -> None:
         """Take, renew or release a claim on row locks, after the transaction that carries ``change`` has run."""
         action = LockAction.TAKE if change.keep else LockAction.RELEASE
-        self.locks.decide(claim_request(action, change.transaction, self.state.protocol))
+        self.locks.decide(claim_request(action, change.transaction, self.rules.row_lock_ms))
         self.holders = read_holders(connection)
 
     def free_rows(self, connection: apsw.Connection) -> None:
@@ -156,7 +161,7 @@ class Draft:
         state.digest = digest.digest()
 
     def _use_protocol(self, protocol: int) -> None:
-        if self.state.protocol < REBUILT_INDEXES_SINCE <= protocol:
+        if rules_of(protocol).rebuilds_indexes and not self.rules.rebuilds_indexes:
             rebuild_or_log(self.ledger.connection)
         self.state.protocol = max(self.state.protocol, protocol)
 
@@ -171,7 +176,7 @@ class Draft:
 
     def _begin_lineage(self, lineage: bytes) -> None:
         self.state.lineage = lineage
-        if self.state.protocol >= LOCKS_SINCE:
+        if self.rules.has_locks:
             self.locks.begin_lineage()
         if self.archive is not None:
             # The former archive may hold entries that this cluster has lost, at indexes that are now reused.

@@ -14,13 +14,13 @@ from typing import Any
 
 import apsw
 
-from ...common.protocols import REBUILT_INDEXES_SINCE
 from ...common.shortages import is_shortage
 from .. import forking
 from ..determinism.connections import SQLiteConnection
 from ..determinism.functions import Registrar, register
 from ..errors import MISSING
 from ..file.copying import open_copy
+from ..rules import rules_of
 from ..service_tables import COMPANION
 from ..tables import State, load_state
 from ..text import quoted
@@ -65,7 +65,7 @@ def may_rebuild(state: State, build: str) -> bool:
     Before protocol 11, all members may share a stale index, and a write through a sound one would change other rows.
     A member with another SQLite is safe from that, since it commits only confirmed results.
     """
-    return state.protocol >= REBUILT_INDEXES_SINCE or state.reference.build not in {"", build}
+    return rules_of(state.protocol).rebuilds_indexes or state.reference.build not in {"", build}
 
 
 def rebuild(connection: apsw.Connection) -> str:

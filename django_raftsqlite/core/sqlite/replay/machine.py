@@ -11,13 +11,12 @@ from typing import Any
 
 import apsw
 
-from ...common.protocols import CLOCK_SINCE, NEWEST
+from ...common.protocols import NEWEST
 from .. import free_space, tables
 from ..determinism.capabilities import c_functions_of_schema
 from ..determinism.connections import PAGE_SIZE, SQLiteConnection, TimeLimit
 from ..determinism.functions import Registrar
 from ..entry import (
-    SINCE,
     Base,
     Entry,
     Item,
@@ -35,6 +34,7 @@ from ..entry import (
 from ..errors import MalformedEntry, NodeFault, NotBatchable
 from ..file.content import pin
 from ..file.database_file import DatabaseFile
+from ..rules import CLOCK_SINCE, ITEMS_SINCE
 from .aborts import Abort, RequestFault, Work, cause_of
 from .draft import Draft, numbers_in
 from .ledger import Ledger
@@ -728,4 +728,4 @@ def _wanted(item: Item) -> _Request | None:
 
 def _since(item: Item) -> int:
     """Return the protocol version that an item requires."""
-    return numbers_in(item)[0] if item.kind is ItemKind.PROTOCOL else SINCE.get(item.kind, 1)
+    return numbers_in(item)[0] if item.kind is ItemKind.PROTOCOL else ITEMS_SINCE.get(item.kind, 1)

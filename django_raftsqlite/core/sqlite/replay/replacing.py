@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 
 import apsw
 
-from ...common.protocols import CLOCK_TOKENS_SINCE, DEFINITIONS_SINCE, LOCKS_SINCE, REBUILT_INDEXES_SINCE
 from .. import tables
 from ..entry import Outcome, Status, encode_outcome
 from ..errors import NodeFault
@@ -25,6 +24,7 @@ from ..file.copying import (
     pace,
     put_in_place,
 )
+from ..rules import rules_of
 from . import indexes
 from .draft import Draft
 from .locks import Locks, load_known
@@ -104,12 +104,13 @@ class Replacer:
             )
             tables.save_state(connection, state)
             tables.save_protocol(connection, state.protocol)
-            if state.protocol >= DEFINITIONS_SINCE:
+            rules = rules_of(state.protocol)
+            if rules.counts_definitions:
                 tables.save_number(connection, tables.DEFINITIONS, state.definitions + 1)
             tables.forget_archive(connection)
-            if state.protocol >= LOCKS_SINCE:
+            if rules.has_locks:
                 locks = Locks(load_known(connection), state.time, state.time)
-                clock = time.time_ns() // 1_000_000 if state.protocol >= CLOCK_TOKENS_SINCE else 0
+                clock = time.time_ns() // 1_000_000 if rules.continues_tokens_from_clock else 0
                 locks.begin_lineage(self._machine.last_token, clock)
                 locks.save(connection)
                 drop_unclaimed(connection, read_holders(connection), locks)
@@ -204,8 +205,8 @@ class Replacer:
             state.last = request.to_bytes()
             state.version += 1
             draft.defined()
-            if state.protocol >= LOCKS_SINCE:
-                locks.begin_lineage(left_tokens(staged), clock if state.protocol >= CLOCK_TOKENS_SINCE else 0)
+            if draft.rules.has_locks:
+                locks.begin_lineage(left_tokens(staged), clock if draft.rules.continues_tokens_from_clock else 0)
             decision = Decision(Outcome(Status.DONE), changed=True, changes=restore.parted.sha256 + restore.lineage)
             draft.record(decision, request)
             self._machine.confirm(draft)
@@ -221,7 +222,7 @@ class Replacer:
                     tables.save_number(connection, tables.DEFINITIONS, state.definitions)
                 locks.save(connection)
 
-            if state.protocol >= REBUILT_INDEXES_SINCE:  # the sender may have had another SQLite
+            if draft.rules.rebuilds_indexes:  # the sender may have had another SQLite
                 indexes.log_problem(indexes.rebuild_copy(staged, self._file.registrars))
             write_state(staged, self._file.connection, save)
             self._file.watch.check_commits()

@@ -23,7 +23,6 @@ import apsw
 import msgpack
 
 from ...common import files
-from ...common.protocols import KEPT_COUNTERS_SINCE
 from .. import forking, tables
 from ..determinism.connections import BUSY_TIMEOUT_MS, SQLiteConnection
 from ..determinism.functions import Registrar, register
@@ -31,6 +30,7 @@ from ..entry import ItemKind, RequestId
 from ..errors import MalformedEntry
 from ..file.copying import Layout, layout_of
 from ..file.recognition import damage_in, explain_non_database, uri_of
+from ..rules import rules_of
 from ..service_tables import EXPIRING_ROWS
 from . import indexes
 from .parts import PART_BYTES, Parted
@@ -288,7 +288,7 @@ def write_state(path: Path, former: apsw.Connection, save: Callable[[apsw.Connec
         connection.pragma("journal_mode", "off")
         connection.pragma("synchronous", 0)
         keeps = connection.table_exists("main", _KEEP_COUNTERS)
-        may_keep = tables.read_protocol(former) >= KEPT_COUNTERS_SINCE
+        may_keep = rules_of(tables.read_protocol(former)).keeps_counters
         if keeps and may_keep:
             _raise_counters(connection, read_counters(former))
         tables.drop_internal_tables(connection)

@@ -12,17 +12,11 @@ from typing import Any, NamedTuple
 
 import apsw
 
-from ...common.protocols import LONGER_ROW_LOCKS_SINCE
 from ..entry import unpack
 from ..lock_modes import KEY
 from ..sql.direct_writes import redefined_names
 from ..text import DML, target_table, traits
 from .locks import INTERNAL, LockAction, LockRequest, Locks
-
-LEASE_MS = 3750
-"""The time for which row locks outlast their publication or last renewal."""
-FIRST_LEASE_MS = 3000
-"""The same for a publication under protocol 5."""
 
 _READ = "SELECT substr(key, 6), value FROM _raftsqlite_meta WHERE key > 'rows ' AND key < 'rows!'"
 
@@ -55,10 +49,9 @@ def decode_record(data: bytes) -> Record:
     return Record(frozenset([*held, *segments]), frozenset(keyed), frozenset(wanted[:1] if wanted else ()))
 
 
-def claim_request(action: LockAction, transaction: str, protocol: int) -> LockRequest:
+def claim_request(action: LockAction, transaction: str, lease_ms: int) -> LockRequest:
     """Return the request that takes, renews or releases the named lock on which a transaction's row locks depend."""
-    lease = LEASE_MS if protocol >= LONGER_ROW_LOCKS_SINCE else FIRST_LEASE_MS
-    return LockRequest(action, INTERNAL + transaction, bytes(16), lease)
+    return LockRequest(action, INTERNAL + transaction, bytes(16), lease_ms)
 
 
 def drop_unclaimed(connection: apsw.Connection, holders: Holders, locks: Locks) -> Holders:

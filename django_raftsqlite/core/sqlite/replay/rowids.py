@@ -78,7 +78,7 @@ class Rowids:
         """Return whether SQLite may have picked ``rowid`` at random for the INSERT ``sql`` that has just run.
 
         That is assumed if the table contains the largest rowid, and ``rowid`` appears neither in the SQL nor among
-        the parameters. Only protocol versions before ``REPEATED_SINCE`` use this estimate.
+        the parameters. Only protocol versions that rerun no transactions use this estimate.
         """
         if not self.at_end() or not self.at_end() & _names(sql):
             return False

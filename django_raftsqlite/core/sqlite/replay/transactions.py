@@ -9,15 +9,6 @@ from itertools import chain, islice
 
 import apsw
 
-from ...common.protocols import (
-    BOUNDED_SINCE,
-    COMPARING_WATCHES_SINCE,
-    COUNTS_SINCE,
-    KEYED_DIGESTS_SINCE,
-    ORPHANS_SINCE,
-    REPEATED_SINCE,
-    TRIED_SINCE,
-)
 from ..determinism.capabilities import c_functions_of_statement
 from ..determinism.connections import SQLiteConnection
 from ..entry import (
@@ -36,6 +27,7 @@ from ..entry import (
 )
 from ..errors import Damaged, NodeFault, StatementError
 from ..file.page_cache import WriterCache
+from ..rules import rules_of
 from ..sql.pragmas import STATE, StatePragmas
 from ..tables import State, announce_statistics
 from ..text import CONTROL, DDL, DEFINING, DML, tokens, traits
@@ -119,8 +111,7 @@ class TransactionRunner:
         self._pragmas = StatePragmas(connection)
         self._replaced: ReplacedRows | None = None
         self._changed_schema = False
-        self._protocol = 0
-        self._keyed = False
+        self._rules = rules_of(1)
         self._moving = False
         self.statement = ""
         self.c_functions: frozenset[str] = frozenset()
@@ -221,13 +212,11 @@ class TransactionRunner:
         Raises TransactionLost, NodeFault, or SQLite's error if that error is a fault of the node.
         """
         pragmas = transaction.pragmas
-        protocol = state.protocol
         if not solo and (
             transaction.solo or pragmas.get("foreign_keys", STATE["foreign_keys"]) != STATE["foreign_keys"]
         ):
             return _failed(StatementError(apsw.SQLITE_ERROR, "this transaction must be alone in its log entry"))
-        self._protocol = protocol
-        self._keyed = protocol >= KEYED_DIGESTS_SINCE
+        rules = self._rules = rules_of(state.protocol)
         self._moving = state.reference.moving
         digested = self._thoroughly if self._moving else self._digested
         done = verbs(transaction.statements)
@@ -237,7 +226,7 @@ class TransactionRunner:
         self._pragmas.set_within(pragmas)
 
         def run() -> Decision:
-            connection.counters.restart(marked=protocol >= COUNTS_SINCE)
+            connection.counters.restart(marked=rules.marks_counters)
             if transaction.groups:
                 return self._run_groups(position, transaction, suspected)
             decision = self._run_in_savepoint(position, transaction, suspected)
@@ -254,9 +243,9 @@ class TransactionRunner:
             self._reload_schema()
             self._pragmas.set_within(pragmas)
 
-        ended = self._rowids.at_end() if protocol >= REPEATED_SINCE and not DML.isdisjoint(done) else None
+        ended = self._rowids.at_end() if rules.reruns_transactions and not DML.isdisjoint(done) else None
         replaced = self._replaced = self._replaced or ReplacedRows(connection)
-        is_unseen = protocol >= COMPARING_WATCHES_SINCE and not pragmas.get("recursive_triggers")
+        is_unseen = rules.detects_replaced_rows and not pragmas.get("recursive_triggers")
         at_risk = replaced.before(transaction.statements, defines=definitions) if is_unseen else []
         decision = digested(run, transaction, done, seen)
         if ended is not None and decision.changed and self._rowids.may_draw(transaction.statements, ended):
@@ -307,7 +296,7 @@ class TransactionRunner:
                 decision.partial = True
                 self._rowids.forget()
             return decision
-        if self._protocol < BOUNDED_SINCE:
+        if not self._rules.bounds_digests:
             return self._recorded(run, None)
         if seen is None:
             return self._one_row(run, transaction) or self._bounded(run)
@@ -323,10 +312,11 @@ class TransactionRunner:
         try:
             decision = run()
             if decision.changed:
-                decision.changes = self._changes(keyed=self._keyed, compared=seen is not None)
+                decision.changes = self._changes(keyed=self._rules.hashes_by_key, compared=seen is not None)
                 if seen is not None:
                     keyed = seen.way is ChangeFormat.BY_KEY  # the dry run may precede the switch of the protocol
-                    changes = decision.changes if keyed == self._keyed else self._changes(keyed=keyed, compared=True)
+                    is_same_way = keyed == self._rules.hashes_by_key
+                    changes = decision.changes if is_same_way else self._changes(keyed=keyed, compared=True)
                     replayed = self._recorder.by_row() if seen.way is ChangeFormat.BY_ROW else changes[:SEEN_BYTES]
                     if replayed != seen.digest:
                         self._undo()
@@ -353,7 +343,8 @@ class TransactionRunner:
                 return None
             if LARGEST_BYTES in changes:
                 self._rowids.forget()
-            changes = by_key(changes) if self._keyed and target.is_watched else changes  # else it is one write
+            if self._rules.hashes_by_key and target.is_watched:  # else it is one write
+                changes = by_key(changes)
             decision.changes = hashlib.blake2b(changes, digest_size=32).digest()
         return decision
 
@@ -372,12 +363,12 @@ class TransactionRunner:
                 return self._counted(decision)
             self._recorder.check_size()
             if self._recorder.complete:
-                decision.changes = self._changes(keyed=self._keyed)
+                decision.changes = self._changes(keyed=self._rules.hashes_by_key)
                 return decision
         finally:
             self._recorder.stop()
         self._undo()
-        if self._protocol >= REPEATED_SINCE and self._recorder.is_too_large(run, self._undo):
+        if self._rules.reruns_transactions and self._recorder.is_too_large(run, self._undo):
             return self._counted(run())
         return self._recorded(run, None)
 
@@ -507,14 +498,14 @@ class TransactionRunner:
                 raise
             raise TransactionLost(position, None) from error
         except Exception as error:
-            known = result_of(error, tried=self._protocol >= TRIED_SINCE)
+            known = result_of(error, tried=self._rules.trusts_dry_runs)
             if known is None:
                 raise
             if not connection.in_transaction:
                 # SQLite releases differ in which errors end the whole transaction.
                 raise TransactionLost(position, _failed(known)) from error
             raise _Undone(known, kept=isinstance(error, apsw.Error)) from error
-        rowid = result.lastrowid if self._protocol < REPEATED_SINCE else None
+        rowid = None if self._rules.reruns_transactions else result.lastrowid
         if rowid is not None and self._rowids.unforeseeable(*statement[:2], rowid):
             raise _Undone(_NO_ROWID_LEFT)
         if not connection.in_transaction:
@@ -525,7 +516,7 @@ class TransactionRunner:
         """Return whether a deferred foreign key is violated. If not, no foreign key will make COMMIT fail."""
         if self._connection.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)[0]:
             return True
-        if self._protocol >= ORPHANS_SINCE:
+        if self._rules.mends_orphans:
             self._pragmas.clear_deferred()
         return False
 

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import apsw
 
-from ...common.protocols import DEFINITIONS_SINCE
+from ...common.protocols import OLDEST
 from ..determinism.capabilities import DEFINITIONS_KEPT, c_functions_of_statement
 from ..determinism.connections import SQLiteConnection
 from ..entry import RowLock
@@ -58,7 +58,8 @@ _NOT_CALLS: Final = frozenset(_KEYWORDS.split())
 class Schema:
     """The facts about the current schema that decide which writes are direct. Names are in lower case.
 
-    - ``definitions`` is the cluster's count of schema changes, or None under an old protocol that keeps no count.
+    - ``definitions`` is the cluster's count of schema changes.
+    - ``is_provisional`` means that the file's log was still an older release's, which may count no changes.
     - ``cookie`` is SQLite's `schema_version` of this node's file.
     - ``plain`` holds the functions and collations that a direct write may use.
     - ``computing`` holds the virtual tables, and the tables whose constraints, columns or indexes make calls that a
@@ -74,7 +75,8 @@ class Schema:
     - ``failing`` holds the tables whose constraints or triggers resolve a conflict by FAIL.
     """
 
-    definitions: int | None
+    definitions: int
+    is_provisional: bool
     cookie: int
     plain: frozenset[str]
     computing: frozenset[str]
@@ -171,11 +173,10 @@ class KnownSchema:
         """Return the cached schema, or read the schema if necessary.
 
         The cache may be stale. That is safe, because each direct write carries the count of schema changes, which is
-        checked when the write is applied. An older cluster does not keep that count, so there every call checks
-        SQLite's `schema_version`.
+        checked when the write is applied. Only a provisional schema is checked by every call.
         """
         schema = self._schema
-        if schema is None or (schema.definitions is None and schema.cookie != _cookie(reader())):
+        if schema is None or (schema.is_provisional and _is_outdated(schema, reader())):
             schema = self._schema = _read(reader(), self)
         return schema
 
@@ -207,10 +208,14 @@ def _cookie(connection: SQLiteConnection) -> int:
     return int(connection.pragma("schema_version"))
 
 
+def _is_outdated(provisional: Schema, connection: SQLiteConnection) -> bool:
+    return provisional.cookie != _cookie(connection) or read_protocol(connection) >= OLDEST
+
+
 def _read(connection: SQLiteConnection, known: KnownSchema) -> Schema:
     # Read the numbers first. An old number with a new schema is detected later, but the reverse is not.
-    counted = read_protocol(connection) >= DEFINITIONS_SINCE
-    definitions = load_number(connection, DEFINITIONS) if counted else None
+    is_provisional = read_protocol(connection) < OLDEST
+    definitions = load_number(connection, DEFINITIONS)
     cookie = _cookie(connection)
     direct = _ALLOWED_NAMES - connection.registry.foreign
     query = f"SELECT type, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL AND {NOT_DERIVED}"
@@ -229,6 +234,7 @@ def _read(connection: SQLiteConnection, known: KnownSchema) -> Schema:
     spreading = views | _tables_that_change_others(stored, acting)
     return Schema(
         definitions,
+        is_provisional,
         cookie,
         direct,
         frozenset(computing),

@@ -48,17 +48,17 @@ def test_another_python_is_told() -> None:
     ]
 
 
-ADVICE = "install the same wheel of apsw on both, until the cluster runs with 0.10.0 on all members: "
+ADVICE = "install the same wheel of apsw on both, until the cluster has chosen its SQLite: "
 
 
 @pytest.mark.parametrize("fact", ["sqlite", "architecture", "sqlite build", "sqlite limits", "sqlite settings"])
 @pytest.mark.parametrize(
     ("ours", "theirs", "refused"),
-    [("3.54", "3.54", False), ("3.54", "", False), ("", "", True), ("3.54", None, True), (None, None, True)],
-    ids=["running", "a newcomer", "a new cluster", "one has 0.9.0", "both have 0.9.0"],
+    [("3.54", "3.54", False), ("3.54", "", False), ("", "", True)],
+    ids=["running", "a newcomer", "a new cluster"],
 )
 def test_another_sqlite_is_refused_only_until_the_cluster_has_a_reference(fact, ours, theirs, refused) -> None:
-    here, there = (HERE | ({} if each is None else {REFERENCE: each}) for each in (ours, theirs))
+    here, there = (HERE | {REFERENCE: each} for each in (ours, theirs))
     (found,) = compared(there | {fact: "other"}, here)
     assert found.fatal == refused
     assert found.text.startswith(f"{ADVICE * refused}{fact} differs: 'other' on b:1")

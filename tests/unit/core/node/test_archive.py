@@ -16,8 +16,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from django_raftsqlite.core.common.encryption import MAGIC, NO_KEY, KeyFile, new_key
-from django_raftsqlite.core.common.protocols import NEWEST
+from django_raftsqlite.core.common.encryption import NO_KEY, KeyFile, new_key
 from django_raftsqlite.core.node.api import ArchiveConfig
 from django_raftsqlite.core.node.integrity.divergence import Digests
 from django_raftsqlite.core.node.interfaces import Tick
@@ -157,7 +156,6 @@ class Member:
         self.group: tuple[str, ...] = ()
         self.heard: dict[str, Message] = {}
         self.sent: list[tuple[str, Message]] = []
-        self.state = SimpleNamespace(protocol=NEWEST)
         leader = SimpleNamespace(
             begin_archive=self.asked.append, leave_archive=lambda *asked: self.left.append(asked)
         )
@@ -890,18 +888,6 @@ def test_a_half_written_encrypted_segment_is_written_again_wherever_it_ends(stor
         store.files[path] = whole[:size]
         Member(store, log, key).tick(times=3)
         assert key.decrypted(store.files[path], path) == key.decrypted(whole, path) != b""
-
-
-def test_nothing_is_uploaded_while_a_member_would_take_encryption_for_damage(store, clock, tmp_path) -> None:
-    member = Member(store, FakeLog(), key_at(tmp_path / "key"))
-    member.state.protocol = 8
-    member.log.add(10)
-    member.tick(times=3)
-    assert not store.files and "finish the upgrade" in member.archiver.problem
-    member.state.protocol = 9
-    clock.now += 11
-    member.tick(times=3)
-    assert [store.files[name.path(NAME)].startswith(MAGIC) for name in store.segments()] == [True]
 
 
 def test_a_leader_uploads_nothing_plain_while_another_member_has_a_key(member, store) -> None:

@@ -128,7 +128,7 @@ def test_what_the_first_release_kept_of_a_stop_is_understood(
     """It is the newer word where both are there: then the node ran that release for a while."""
     run(config)
     monkeypatch.setattr(note, "boot", lambda: boot)
-    former = config.folder / note.FORMER
+    former = config.folder / "stopped.json"
     former.write_text(json.dumps({"boot": "the same", "written_back": True, "files": {"db.sqlite3": [1, 2]}}))
     change(config.name, "UPDATE t SET a = 2")
     Path(f"{config.name}-wal").touch()

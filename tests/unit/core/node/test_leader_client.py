@@ -10,8 +10,7 @@ from math import inf
 from types import SimpleNamespace
 from unittest.mock import Mock
 
-import msgpack
-
+from django_raftsqlite.core.common.protocols import NEWEST
 from django_raftsqlite.core.common.timing import RECLAIM_SECONDS
 from django_raftsqlite.core.node.cluster.health import Health, RequestRefused
 from django_raftsqlite.core.node.cluster.leader import Leader
@@ -99,7 +98,7 @@ class ScriptedCores:
         self.term = 0
         self.now = now
         self.log: list[bytes] = []
-        self.protocol = 2
+        self.protocol = NEWEST
         self.wire: deque[tuple[str, str, Message]] = deque()
         self.cut: set[frozenset[str]] = set()
         self.applied = {a: Applied(0) for a in MEMBERS}
@@ -132,7 +131,7 @@ class ScriptedCores:
                 log_time=LogTime(lambda: int(self.now * 1000)),
                 deadline_clock=DeadlineClock(0.0),
                 health=self.health[a],
-                read_lease=ReadLeaseClient(lambda: self.protocol, Mock(), Mock()),
+                read_lease=ReadLeaseClient(Mock(), Mock()),
                 hint_file=Mock(data=b"", load=lambda: (0, [])),
                 release_lease=self.ports[a].release_lease,
                 may_propose=lambda: True,
@@ -244,17 +243,26 @@ def test_a_followers_request_enters_the_log_through_the_leader() -> None:
     assert cluster.payloads() == [[b"from n2"]]
 
 
-def test_an_entry_tells_its_leaders_clock_only_once_the_cluster_uses_the_protocol_for_it() -> None:
-    """A member of the version before takes an entry for damaged that has more than three parts."""
+def test_an_entry_tells_its_leaders_clock() -> None:
     cluster = ScriptedCores()
     cluster.elect("n1")
-    for protocol, parts, told in ((1, 3, 0), (2, 4, WALL)):
-        cluster.protocol = protocol
-        cluster.submit("n1", cluster.request("n1", b"x"))
-        cluster.commit_all()
-        assert len(msgpack.unpackb(cluster.log[-1])) == parts
-        assert decode_entry(cluster.log[-1]).clock == told
-    assert len(cluster.log) == 2
+    cluster.submit("n1", cluster.request("n1", b"x"))
+    assert decode_entry(cluster.log[-1]).clock == WALL
+
+
+def test_under_an_older_protocol_each_leader_proposes_a_newer_one_before_all_that_is_queued() -> None:
+    cluster = ScriptedCores()
+    cluster.protocol = 9
+    cluster.elect("n1")
+    cluster.submit("n2", cluster.request("n2", b"x"))
+    cluster.deliver()
+    assert cluster.log == []
+    assert cluster.cores["n1"].leader.begin_protocol(10)
+    cluster.commit_all()
+    assert [decode_entry(entry).items[0].kind for entry in cluster.log] == [ItemKind.PROTOCOL, ItemKind.TRANSACTION]
+    assert not cluster.cores["n1"].leader.needs_protocol
+    cluster.elect("n1")
+    assert cluster.cores["n1"].leader.needs_protocol, "the entry of the last term may be lost"
 
 
 def test_a_protocol_enters_the_log_only_if_all_members_speak_it_when_it_is_proposed() -> None:

@@ -19,9 +19,10 @@ MEMBERS = ("a:1", "b:1", "c:1")
 class Leader:
     """The leader's Protocol with what is around it: ``heard``, ``used``, and the versions it has ``raised`` to."""
 
-    def __init__(self, speaks: tuple[int, int] = (1, 2), members: tuple[str, ...] = MEMBERS) -> None:
+    def __init__(self, speaks: tuple[int, int] = (10, 11), members: tuple[str, ...] = MEMBERS) -> None:
         self.heard: dict[str, dict[str, Any]] = {}
-        self.used = 1
+        self.used = 10
+        self.is_new, self.needs_protocol = True, False
         self.raised: list[int] = []
         self.expected: list[int] = []
         self.members = members
@@ -37,11 +38,17 @@ class Leader:
         self.raised.append(version)
         self.confirm = confirm
 
+    def begin_protocol(self, version: int) -> bool:
+        self.raised.append(version)
+        self.needs_protocol = False
+        return True
+
     def expect_protocol(self, version: int) -> None:
         self.expected.append(version)
 
-    def tick(self, role: str = "leader", term: int = 1, *, established: bool = True) -> list[int]:
-        view = RaftView(role, term, "a:1", 1, 1, frozenset(self.heard), {}, established=established)
+    def tick(self, role: str = "leader", term: int = 1, *, established: bool = True, silent: str = "") -> list[int]:
+        connected = frozenset([*self.heard, *silent.split()])
+        view = RaftView(role, term, "a:1", 1, 1, connected, {}, established=established)
         self.protocol.tick(Tick(view, {}))
         return self.raised
 
@@ -52,29 +59,29 @@ class Leader:
 
 def test_the_leader_raises_it_once_all_members_speak_it() -> None:
     leader = Leader()
-    leader.hear(b=2, c=2)
-    assert leader.tick() == [2]
-    assert leader.tick() == [2], "once in a term"
-    assert leader.tick(term=2) == [2, 2], "the entry of the last leadership may be lost"
-    leader.used = 2
-    assert leader.tick(term=3) == [2, 2]
+    leader.hear(b=11, c=11)
+    assert leader.tick() == [11]
+    assert leader.tick() == [11], "once in a term"
+    assert leader.tick(term=2) == [11, 11], "the entry of the last leadership may be lost"
+    leader.used = 11
+    assert leader.tick(term=3) == [11, 11]
 
 
 def test_it_waits_for_a_node_that_was_admitted_before_the_entry_was_written() -> None:
     leader = Leader()
-    leader.hear(b=2, c=2)
-    assert leader.tick() == [2]
+    leader.hear(b=11, c=11)
+    assert leader.tick() == [11]
     assert leader.confirm()
     leader.members = (*MEMBERS, "d:1")
-    leader.hear(b=2, c=2, d=1)
+    leader.hear(b=11, c=11, d=10)
     assert not leader.confirm()
-    assert leader.expected == [2], "admissions pause only for an entry that is written"
-    assert leader.tick() == [2]
-    leader.hear(b=2, c=2, d=2)
-    assert leader.tick() == [2, 2]
+    assert leader.expected == [11], "admissions pause only for an entry that is written"
+    assert leader.tick() == [11]
+    leader.hear(b=11, c=11, d=11)
+    assert leader.tick() == [11, 11]
 
 
-@pytest.mark.parametrize("heard", [{}, {"b": 2}, {"b": 2, "c": 1}, {"b": 2, "c": None}, {"b": 2, "d": 2}])
+@pytest.mark.parametrize("heard", [{}, {"b": 11}, {"b": 11, "c": 10}, {"b": 11, "c": None}, {"b": 11, "d": 11}])
 def test_it_is_not_raised_while_one_does_not_speak_it_or_is_not_heard(heard: dict[str, Any]) -> None:
     """A member that is away may have been upgraded, or not."""
     leader = Leader()
@@ -83,12 +90,12 @@ def test_it_is_not_raised_while_one_does_not_speak_it_or_is_not_heard(heard: dic
 
 
 def test_it_is_raised_to_the_newest_that_all_speak() -> None:
-    leader = Leader(speaks=(1, 5))
-    leader.hear(b=3, c=4)
-    assert leader.tick() == [3]
-    leader.used = 3
-    leader.hear(b=9, c=9)
-    assert leader.tick() == [3, 5]
+    leader = Leader(speaks=(10, 14))
+    leader.hear(b=12, c=13)
+    assert leader.tick() == [12]
+    leader.used = 12
+    leader.hear(b=18, c=18)
+    assert leader.tick() == [12, 14]
 
 
 @pytest.mark.parametrize(
@@ -96,30 +103,50 @@ def test_it_is_raised_to_the_newest_that_all_speak() -> None:
 )
 def test_only_a_leader_that_is_established_raises_it(role: str, established: bool) -> None:
     leader = Leader()
-    leader.hear(b=2, c=2)
+    leader.hear(b=11, c=11)
     assert leader.tick(role, established=established) == []
 
 
 def test_a_cluster_of_one_uses_what_it_speaks() -> None:
-    assert Leader(members=("a:1",)).tick() == [2]
+    assert Leader(members=("a:1",)).tick() == [11]
 
 
 def test_a_member_that_is_removed_is_not_waited_for() -> None:
     leader = Leader()
-    leader.hear(b=2)
+    leader.hear(b=11)
     assert leader.tick() == []
     leader.members = ("a:1", "b:1")
-    assert leader.tick() == [2]
+    assert leader.tick() == [11]
 
 
 def test_who_is_waited_for_is_told() -> None:
     leader = Leader()
-    leader.hear(b=1)
+    leader.hear(b=10)
     assert leader.protocol.status() == {
-        "used": 1,
-        "speaks": [1, 2],
-        "waits_for": ["b:1 speaks 1 at most", "c:1 has not been heard from"],
+        "used": 10,
+        "speaks": [10, 11],
+        "waits_for": ["b:1 speaks 10 at most", "c:1 has not been heard from"],
     }
-    assert describe_blockers(leader.protocol.blockers(1)) == []
-    leader.used = 2
+    assert describe_blockers(leader.protocol.blockers(10)) == []
+    leader.used = 11
     assert leader.protocol.status()["waits_for"] == []
+
+
+@pytest.mark.parametrize("used", [1, 9])
+@pytest.mark.parametrize(("heard", "first"), [({"b": 11, "c": 11}, 11), ({"b": 11, "c": 10}, 10), ({"b": 11}, 10)])
+def test_an_older_protocol_is_left_at_once_even_without_a_member(
+    used: int, heard: dict[str, int], first: int
+) -> None:
+    leader = Leader()
+    leader.used, leader.needs_protocol = used, True
+    leader.hear(**heard)
+    assert leader.tick() == leader.tick() == leader.expected == [first]
+
+
+def test_the_first_protocol_waits_for_a_connected_members_report_only_while_the_leader_is_new() -> None:
+    leader = Leader()
+    leader.used, leader.needs_protocol = 1, True
+    leader.hear(b=11)
+    assert leader.tick(silent="c:1") == []
+    leader.is_new = False
+    assert leader.tick(silent="c:1") == [10]

@@ -5,6 +5,7 @@ Answers alone do not tell: another row may change, with the same number of rows.
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -12,6 +13,7 @@ import pytest
 from django_raftsqlite.core.common.protocols import NEWEST
 from django_raftsqlite.core.sqlite.dry_run.speculative import SpeculativeConnection
 from django_raftsqlite.core.sqlite.entry import (
+    SEEN_BYTES,
     ChangeFormat,
     Item,
     Outcome,
@@ -108,7 +110,15 @@ def test_a_dry_run_under_protocol_9_is_compared_by_its_own_rule(make_replica, sw
     replica = make_replica("CREATE TABLE t(id INTEGER PRIMARY KEY, a, b)", FILL.format(20, "'old'"))
     replica.apply(use_protocol(9))
     author = Author(replica)
-    item = author.item
+    item, recorder = author.item, author.speculative._recorder
+
+    def seen_by_0_9_0() -> SeenChanges:
+        if way is ChangeFormat.BY_ROW:
+            return SeenChanges(way, recorder.by_row())
+        recorder.feed(digest := hashlib.blake2b(digest_size=32), keyed=False)
+        return SeenChanges(way, digest.digest()[:SEEN_BYTES])
+
+    author.speculative.seen = seen_by_0_9_0
     author.item = lambda each: (replica.apply(use_protocol(NEWEST if switches else 9)), item(each))[1]
     undone = ("SAVEPOINT s", "DELETE FROM t", "ROLLBACK TO s") * (way is ChangeFormat.BY_ROW)
     outcome = author.run(*undone, *PROGRAMS[0], sent=(f"UPDATE t SET a = 1 WHERE id = {row}",))
@@ -160,14 +170,6 @@ def test_another_row_or_value_with_the_same_answer_is_not_committed(
     assert "rows that its author saw" in outcome.message
     assert author.replica.rows("SELECT * FROM t") == before
     assert author.run(saw).status is Status.DONE
-
-
-def test_before_the_group_uses_the_protocol_nothing_is_told(make_replica: Callable[..., Replica]) -> None:
-    replica = make_replica("CREATE TABLE t(id INTEGER PRIMARY KEY, a, b)")
-    author = Author(replica)
-    assert author.run("INSERT INTO t VALUES (1, 1, 1)").status is Status.DONE
-    author.speculative.close()
-    assert author.seen is None
 
 
 def test_a_table_that_came_later_is_known_on_the_speculative_connection(author: Author) -> None:
@@ -251,10 +253,11 @@ def test_a_table_whose_changes_sqlite_cannot_tell_is_written_all_the_same(
     """It has all the columns that a table may have, or very many in its key. Digests have the number of rows."""
     replica = make_replica(table)
     replica.apply(use_protocol(protocol))
-    replica.done("INSERT INTO w(x1) VALUES (1)")
+    replica.done("INSERT INTO w(x1) VALUES (0)", "UPDATE w SET x1 = 1")
+    replica.apply(use_protocol(NEWEST))
     author = Author(replica)
     assert author.run("UPDATE w SET x1 = 2").status is Status.DONE
-    assert author.way is (None if protocol == 2 else ChangeFormat.COUNTED)
+    assert author.way is ChangeFormat.COUNTED
     assert (
         author.run("UPDATE w SET x1 = 3", "SELECT 1 FROM nowhere", sent=("UPDATE w SET x1 = 3",)).status
         is Status.DONE

@@ -149,14 +149,14 @@ def test_functions_of_the_projects_own_are_not_plain_whatever_their_name(make_re
 
 
 def test_the_schema_is_read_again_when_somebody_says_so_or_nobody_would(make_replica: Make) -> None:
-    """From protocol 3 on apply tells its author that it is another one; before, SQLite is asked."""
+    """Apply tells its author that it is another one. While an older release's log is replayed, SQLite is asked."""
     replica = make_replica("CREATE TABLE t(a)")
     reader = open_reader(Path(replica.machine.path), ())
     known = KnownSchema()
-    assert known.get(lambda: reader).definitions is None
+    assert known.get(lambda: reader).is_provisional
     replica.done("CREATE TRIGGER r AFTER INSERT ON t BEGIN DELETE FROM t; END")
     assert known.get(lambda: reader).reacting == {"t"}
-    replica.apply(use_protocol(3))
+    replica.apply(use_protocol(10))
     replica.done("DROP TRIGGER r")
     assert (known.get(lambda: reader).definitions, known.get(lambda: reader).reacting) == (1, frozenset())
     replica.done("CREATE VIEW v AS SELECT 1")

@@ -13,7 +13,6 @@ from pathlib import Path
 import apsw
 import pytest
 
-from django_raftsqlite.core.common.protocols import TRIED_SINCE
 from django_raftsqlite.core.sqlite.determinism.connections import open_writer
 from django_raftsqlite.core.sqlite.dry_run.speculative import SpeculativeConnection
 from django_raftsqlite.core.sqlite.entry import (
@@ -294,7 +293,7 @@ class TestResultsAndFaults:
     ) -> None:
         """Another node may have it: 'no such function' as a result would fork the states."""
         replica = make_replica(TABLE)
-        replica.apply(use_protocol(TRIED_SINCE))
+        replica.apply(use_protocol(3))
         index, digest = replica.machine.applied_index, replica.machine.digest
         with pytest.raises(NodeFault, match="nowhere"):
             replica.apply(replica.next("INSERT INTO t(a) VALUES (1)"), replica.next(sql))

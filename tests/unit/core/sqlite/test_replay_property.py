@@ -210,6 +210,7 @@ class Author:
         # then that replay differs, and it must be so everywhere.
         repeatable = self.repeats(writes, pragmas, content)
         item = self.replica.next(*writes, low_water=1, base=base, pragmas=pragmas)
+        seen = seen if self.protocol == NEWEST else None  # the entries of protocol 2 have no such hash
         self.send(item if seen is None else with_seen(item, seen))
         status = self.outcomes[-1].status
         event(f"interactive: {status.name}, {'nothing told' if seen is None else seen.way.name}")
@@ -288,7 +289,8 @@ def test_a_replay_depends_on_the_log_alone(steps: list[Any], randomness: Any, da
     with tempfile.TemporaryDirectory() as folder:
         author = Author(Path(folder), randomness)
         try:
-            author.send(use_protocol(data.draw(st.sampled_from([NEWEST, NEWEST, 2]), label="protocol")))
+            author.protocol = data.draw(st.sampled_from([NEWEST, NEWEST, 2]), label="protocol")
+            author.send(use_protocol(author.protocol))
             author.send(open_origin())
             for sql in SCHEMA:
                 author.send(author.replica.next(sql, low_water=1))
