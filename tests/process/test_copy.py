@@ -75,7 +75,7 @@ def test_a_database_with_another_time_zone_gets_the_same_instants(site):
     ("source", "change", "message"),
     [
         ("pg", "price = 1234567890123456789.01", "copied.Thing.price (key 2)"),
-        ("pg", "price = 123456789012345678", "copied.Thing.price (key 2)"),
+        ("pg", "price = 123456789012345678.25", "copied.Thing.price (key 2)"),
         soak("pg", "price = 'NaN'", "copied.Thing.price (key 2)"),
         soak("pg", "ratio = 'NaN'", "copied.Thing.ratio (key 2)"),
         soak("pg", "moment = 'infinity'", "copied.Thing.moment (key 2)"),
@@ -97,6 +97,12 @@ def test_inexact_accepts_rounded_values_and_counts_them(site):
     run(site, "pg", "UPDATE copied_thing SET price = 1234567890123456789.01")
     assert "(3 in this field)" in site.raft(f"{IN} --inexact")
     assert site("Thing.objects.get(pk=1).price") == "1234567890123460000.00"
+
+
+def test_a_decimal_that_is_an_integer_of_64_bits_keeps_all_its_digits(site):
+    run(site, "pg", "UPDATE copied_thing SET price = 123456789012345678")
+    site.raft(IN)
+    assert site("Thing.objects.get(pk=1).price") == "123456789012345678.00"
 
 
 def test_wrong_aliases_and_different_schemas_are_refused(site):

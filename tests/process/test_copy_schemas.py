@@ -221,7 +221,7 @@ def test_what_will_not_carry_over_is_said_before_the_question(site):
         "lacks these rules: idle of arriving.Invoice.",
         "way of comparing text: arriving.Member.code.",
         'default lacks OPTIONS["compatibility"] = "postgresql"',
-        "10.00 / 4 is 2: arriving.Invoice.total, arriving.Invoice.price.",
+        "compute decimals as floats: arriving.Invoice.total, arriving.Invoice.price.",
         "another order: arriving.Member.options.",
         "compares a UUID with text: arriving.Member.notes.",
         "add --yes",

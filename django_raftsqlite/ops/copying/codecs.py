@@ -91,10 +91,13 @@ def _read_decimal(value: float | str, step: Decimal | None) -> Decimal:
     return number if step is None else _ALL_DIGITS.quantize(number, step)
 
 
-def _store_decimal(value: Decimal) -> str:
+def _store_decimal(value: Decimal) -> int | str:
     if not value.is_finite():
         raise ValueError("SQLite has no such decimal")
-    return str(SQLITE_DIGITS.plus(value))
+    short = SQLITE_DIGITS.plus(value)
+    # As text with a point or an exponent, a whole number would pass through a float, and gain other digits.
+    wholes = (number for number in map(decimals.to_sqlite, (value, short)) if isinstance(number, int))
+    return next(wholes, str(short))
 
 
 def _read_datetime(text: str, zone: tzinfo | None) -> datetime:

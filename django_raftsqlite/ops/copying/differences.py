@@ -22,7 +22,7 @@ COLLATION = 'OPTIONS["collation"] = "en_US"'
 
 _UNSUPPORTED = re.compile(r"(\w*range|hstore)(\[\d*])*")
 _WITHOUT_SETTING = {
-    "DecimalField": "Decimals are computed as floats or integers, so that 10.00 / 4 is 2",
+    "DecimalField": "Indexes and generated fields compute decimals as floats",
     "JSONField": "JSON is compared as text, so that a lookup misses an object whose keys have another order",
     "SearchVectorField": "Search vectors cannot be searched or updated",
 }
@@ -74,7 +74,7 @@ def differences(plan: Plan) -> list[str]:
         lines = [
             f"{target.alias} lacks {SETTING}, so some queries will silently give other answers:",
             "contains and startswith ignore case, only ASCII letters have a case, and NULL sorts first.",
-            "Lengths and ranges are not enforced, and a division by zero gives NULL.",
+            "Lengths and ranges are not enforced.",
             *_under_headings(each for old, _ in plan.pairs for each in _other_answers(old)),
         ]
         notes.append("\n  ".join(lines))
