@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import threading
-import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from math import inf
@@ -13,6 +12,7 @@ from typing import Any, TypeVar
 from ..common.clock import boottime, monotonic
 from ..common.interruptions import is_interruption, on_interruption
 from ..common.protocols import OLDEST
+from ..common.waiting import pause_before, wait_until
 from ..exceptions import Error, HostLost, OperationalError, Unavailable
 from ..raft.config import RaftView
 from ..raft.driver import RaftDriver
@@ -348,8 +348,10 @@ class Calls:
                 and write_lock.author.process != os.getpid()
             ):
                 deadline = began + (self.config.timeout if write_lock is holder else LAST_COMMIT_SECONDS)
-                while write_lock in self._transactions.open_write_locks() and monotonic() < deadline:
-                    time.sleep(RETRY_SECONDS)
+                self._wait_for_end(write_lock, deadline)
+
+    def _wait_for_end(self, write_lock: WriteLockRequest, deadline: float) -> None:
+        wait_until(lambda: write_lock not in self._transactions.open_write_locks(), deadline, every=RETRY_SECONDS)
 
     def left_for_writer(self) -> Callable[[], float]:
         """Start the timeout for a session's wait for SQLite's writer. Return a function for the remaining seconds."""
@@ -540,13 +542,12 @@ class Calls:
                     return f"the request in log entry {index} is aborted"
                 if applied:
                     raise OperationalError(f"nothing was aborted: log entry {index} was applied in the meantime")
-                if monotonic() > deadline:
+                if not pause_before(deadline, RETRY_SECONDS):
                     raise Unavailable(
                         f"the request was not aborted within {timeout:g} s. That needs a leader, and a majority of "
                         "the voters that are healthy and have not applied it: see `manage.py raft status`",
                         "too slow",
                     )
-                time.sleep(RETRY_SECONDS)
         finally:
             self._driver.call(self._aborts.order, None)
 

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import secrets
 import threading
-import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
 from ..common.clock import monotonic
 from ..common.interruptions import on_interruption
+from ..common.waiting import pause_before
 from ..exceptions import (
     CommitOutcomeUnknown,
     DataError,
@@ -301,9 +301,8 @@ class RequestSender:
             except OperationalError as error:
                 if not request.sent:
                     raise
-                if self._backends.closed or monotonic() >= deadline:
+                if self._backends.closed or not pause_before(deadline, RETRY_SECONDS):
                     raise unknown(error) from error
-                time.sleep(RETRY_SECONDS)
 
     def need_origin(self, deadline: float) -> None:
         """Register this process's origin with the cluster if necessary, and wait until that is done."""

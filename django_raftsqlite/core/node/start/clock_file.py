@@ -12,6 +12,7 @@ from typing import NamedTuple
 from ...common import files, old_files
 from ...common.clock import monotonic
 from ...common.interruptions import raise_if_interruption
+from ...common.waiting import pause_before
 from ...exceptions import Unavailable
 from ...raft.driver import RaftDriver
 from ..api import NodeConfig
@@ -113,13 +114,12 @@ def wait_for_log_time(config: NodeConfig, status: Callable[[], NodeStatus]) -> i
     """Return the host's log time as soon as its ``status`` says that it is known. Raises Unavailable."""
     deadline = monotonic() + config.timeout
     while not (found := status()).get("log_time_known", True):
-        if monotonic() >= deadline:
+        if not pause_before(deadline, ASK_INTERVAL_SECONDS):
             raise Unavailable(
                 f"the node {config.address} cannot tell what has expired, because it has not learned the cluster's "
                 "time since its machine started: start a majority of the members",
                 "no leader",
             )
-        time.sleep(ASK_INTERVAL_SECONDS)
     return found["log_time"]
 
 
