@@ -255,7 +255,7 @@ class _Consumer:
         has_links = any(column is not target for column, _, target in self._routes)
         with reads("local", using=self._using):
             # A position that has passed links without their ends is not valid.
-            tables = self._tables + " with ends" * (has_links and watches.records_ends(editor))
+            tables = self._tables + " with ends" * has_links
             names = {watches.require(editor, model): table for table, model in self._models.items()}
         reader: Any
         among = f"IN ({', '.join('?' * len(names))})"

@@ -18,7 +18,7 @@ from django.core.management.base import CommandError
 from django_raftsqlite.backend.gateway import Gateway
 from django_raftsqlite.backend.gateway.locks import RENEWALS, Held
 from django_raftsqlite.core.common.clock import boottime, monotonic
-from django_raftsqlite.core.exceptions import Error, LockTimeout, NotSupportedError
+from django_raftsqlite.core.exceptions import Error, LockTimeout
 
 from ..core.common.processes import start_python
 from ..core.common.waiting import pause_before
@@ -65,7 +65,7 @@ class CommandRunner:
                 left = max(deadline - monotonic(), 0.0)
                 try:
                     return self._node.lock(self._name, lease=self._lease, wait=left)
-                except (LockTimeout, NotSupportedError) as error:
+                except LockTimeout as error:
                     raise CommandError(str(error), returncode=1) from error
                 except Error as error:
                     if not pause_before(deadline, PAUSE_SECONDS):

@@ -15,14 +15,13 @@ from typing import Any, NamedTuple
 
 from django.core.management.base import CommandError
 from django.core.management.commands.migrate import Command
-from django.db import DEFAULT_DB_ALIAS, NotSupportedError, OperationalError, connections, transaction
+from django.db import DEFAULT_DB_ALIAS, OperationalError, connections, transaction
 from django.db.migrations.executor import MigrationExecutor
 
 from ..backend.configuration import TEST
 from ..backend.consistency import reads
 from ..backend.gateway import gateway
 from ..backend.gateway.connections import fenced, has_node
-from ..backend.migrating.advice import warn
 from ..core.common.clock import monotonic
 from ..core.common.waiting import pause_before
 from ..errors import CommitOutcomeUnknown, HostLost, LeaseTimeout, LockTimeout, Unavailable
@@ -152,9 +151,6 @@ def _take_lock(stack: ExitStack, connection: Any, wait: float, say_waiting: Call
                 raise CommandError(
                     f"Nothing was migrated after a wait of {wait:g} s: {error}. Try again, or raise --lock-wait."
                 ) from error
-        except NotSupportedError:
-            warn("A member's release is too old for locks, so run migrate on one machine only.")
-            return Turn()
         if not has_waited:
             say_waiting()
         has_waited = True

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from django_raftsqlite.core.common.encryption import new_key
-from django_raftsqlite.core.common.protocols import NEWEST
+from django_raftsqlite.core.common.protocols import NEWEST, OLDEST
 from django_raftsqlite.core.node.api import NodeConfig
 from django_raftsqlite.core.node.apply.attempts import last_attempt
 from django_raftsqlite.core.node.log.archive_segments import decode_digests, parse_name
@@ -291,6 +291,42 @@ def test_stored_orders_of_text_serve_and_are_restored_from_the_archive(unpack, m
         assert json.loads(run_site(PRESENT, folder, commands, [])[-1]) == expected
 
 
+PROTOCOL = "SELECT version FROM _raftsqlite_protocol"
+
+
+@pytest.mark.parametrize("latecomer", [PREVIOUS, PRESENT], ids=["previous", "present"])
+def test_a_majority_of_a_stopped_group_writes_under_the_protocol_that_the_absent_member_may_speak(
+    latecomer: Path, unpack: Callable[[str, str], Path], start: Callable[..., Node]
+) -> None:
+    folder, settings = unpack("format1", "three"), (" ".join(PEERS), SECRET)
+    nodes = [start(PRESENT, folder / f"n{number}", PEERS[number], *settings) for number in range(2)]
+    nodes[0].ready().run("INSERT INTO book (title) VALUES ('new')")
+    assert nodes[0].run(PROTOCOL) == [[OLDEST]]
+    late = start(latecomer, folder / "n2", PEERS[2], *settings).ready()
+    late.run("INSERT INTO book (title) VALUES ('late')")
+    eventually(lambda: late.tables() == nodes[0].tables(), "both hold the same")
+    eventually(lambda: late.run(PROTOCOL) == [[NEWEST if latecomer == PRESENT else OLDEST]], "all speak it")
+
+
+@pytest.mark.parametrize("previous", [1, 2])
+def test_founders_of_two_releases_begin_with_the_protocol_that_both_speak(
+    previous: int, tmp_path: Path, start: Callable[..., Node]
+) -> None:
+    peers, nodes = [f"127.0.0.1:{port}" for port in free_ports(3)], []
+    for number, peer in enumerate(peers):
+        (folder := tmp_path / f"n{number}").mkdir()
+        nodes.append(start(PREVIOUS if number < previous else PRESENT, folder, peer, " ".join(peers), SECRET))
+    for node in nodes:
+        node.ready()
+    nodes[2].run("CREATE TABLE t(a)")
+    assert nodes[2].run(PROTOCOL) == [[OLDEST]]
+    for number, node in enumerate(nodes):
+        eventually(lambda node=node: node.run("SELECT 1 FROM sqlite_schema WHERE name = 't'"), "it has the table")
+        node.run("INSERT INTO t VALUES (?)", number)
+    state = "SELECT hex(digest), (SELECT count(*) FROM t) FROM _raftsqlite_state"
+    eventually(lambda: nodes[0].run(state) == nodes[1].run(state) == nodes[2].run(state), "all hold the same")
+
+
 def test_a_group_of_three_is_upgraded_node_by_node_while_it_writes(
     unpack: Callable[[str, str], Path], start: Callable[..., Node]
 ) -> None:
@@ -317,9 +353,8 @@ def test_a_group_of_three_is_upgraded_node_by_node_while_it_writes(
     found = [each.tables() for each in nodes]
     assert found[0] == found[1] == found[2]
     assert found[0]["book"][: len(expected["book"])] == expected["book"]
-    version = "SELECT version FROM _raftsqlite_protocol"
     for each in nodes:
-        eventually(lambda each=each: each.run(version) == [[NEWEST]], "the group uses the new protocol")
+        eventually(lambda each=each: each.run(PROTOCOL) == [[NEWEST]], "the group uses the new protocol")
 
 
 def test_nodes_go_back_to_the_previous_release_under_writes(tmp_path: Path, start: Callable[..., Node]) -> None:

@@ -14,7 +14,6 @@ import apsw
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from ...core.common.interruptions import Event
-from ...core.common.protocols import GROUPS_SINCE
 from ...core.driver.connection import Connection
 from ...core.driver.counting import OMITS_ROWS
 from ...core.driver.errors import borrowed, from_reader
@@ -30,7 +29,7 @@ from ...core.node.status_types import NodeStatus
 from ...core.sqlite import forking
 from ...core.sqlite.determinism.connections import SQLiteConnection
 from ...core.sqlite.file.copying import copy_database
-from ...core.sqlite.tables import load_state, read_base, read_protocol
+from ...core.sqlite.tables import load_state, read_base
 from ..configuration import TEST, configure
 from ..configuration.following import followed_by
 from . import batches, locks
@@ -232,11 +231,6 @@ class Gateway:
         here = (self.config.address, os.getpid())
         found = self.status()["transactions"]
         return any((each["node"], each["process"]) == here and each["thread"] != batches.THREAD for each in found)
-
-    def has_log_time(self) -> bool:
-        """Return whether the cluster's protocol version lets writes call `raftsqlite_time()`. This reads the file."""
-        with borrowed(self._node.readers) as reader:
-            return read_protocol(reader) >= GROUPS_SINCE
 
     def connect(self, timeout: float) -> Connection:
         """Open a PEP 249 connection, for example for :func:`.batches.run_together`. The caller must close it."""

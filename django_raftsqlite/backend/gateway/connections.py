@@ -163,11 +163,11 @@ def take_kept(connection: Any, name: str) -> Held | None:
 def knows_entry_time(connection: Any) -> bool:
     """Return whether the next write can call `raftsqlite_time()` for the time of its log entry.
 
-    That is possible only in autocommit mode, and only if all members support the function.
+    That is possible only in autocommit mode.
     """
     require_node(connection)
-    driver = connected(connection)
-    return connection.autocommit and not connection.in_atomic_block and driver.schema().definitions is not None
+    connected(connection)
+    return connection.autocommit and not connection.in_atomic_block
 
 
 def check_at_commit(connection: Any, held: Held) -> None:

@@ -16,7 +16,6 @@ import apsw
 from django.db import NotSupportedError, ProgrammingError
 from django.db.backends.utils import strip_quotes
 
-from ...core.common.protocols import CHANGE_FEED_SINCE, COMPARING_WATCHES_SINCE
 from ...core.exceptions import Error
 from ...core.sqlite import service_tables
 from ...core.sqlite.text import folded, has_keyword, names, quoted, traits
@@ -36,7 +35,6 @@ LOCK = "follower "
 """The prefix of a consumer's lock."""
 
 EXISTS = f"SELECT 1 FROM pragma_table_info('{WATCHED}') LIMIT 1"
-_PROTOCOL = "SELECT ifnull(max(version), 1) FROM _raftsqlite_protocol"
 _TRIGGERS = f"sqlite_schema WHERE type = 'trigger' AND name GLOB '{CHANGES}_on_*'"
 _TRIGGERS_OF = f"SELECT name, sql FROM {_TRIGGERS} AND tbl_name = ?1 COLLATE NOCASE"
 _FIRING_FIRST = f"""{_TRIGGERS_OF} AND rowid > (SELECT ifnull(max(rowid), 0) FROM sqlite_schema
@@ -62,18 +60,8 @@ def fits(editor: Any, model: Any) -> bool:
     return [*map(folded, _key_of(editor, table_of(model)))] == key
 
 
-def records_ends(editor: Any) -> bool:
-    """Return whether triggers are made to record foreign keys, and to compare all columns. 0.9.0 did neither."""
-    return bool(editor.look_up(_PROTOCOL)[0][0] >= COMPARING_WATCHES_SINCE)
-
-
 def add_watch(editor: Any, model: Any) -> None:
     """Watch a model's table. Raises NotSupportedError."""
-    if editor.look_up(_PROTOCOL)[0][0] < CHANGE_FEED_SINCE:
-        raise NotSupportedError(
-            f"Watch needs protocol version {CHANGE_FEED_SINCE}. Start all members with this release, and run "
-            "migrate again when `manage.py raft status` shows that version."
-        )
     table = table_of(model)
     key = ", ".join(field.column for field in model._meta.pk_fields)
     with editor.one_transaction():
@@ -187,20 +175,19 @@ def _triggers(editor: Any, table: str) -> dict[str, str]:
     def append(operation: str, *rows: str) -> str:
         pk = f"{rows[-1]}.{key[0]}" if len(key) == 1 else values(key, rows[-1])
         pairs = (f"{apsw.format_sql_value(end.lower())}, {values([quoted(end)], *rows)}" for (end,) in ends)
-        more = f" || json_object({', '.join(pairs) * (len(ends) > 1)})" * compares
+        more = f" || json_object({', '.join(pairs) * (len(ends) > 1)})"
         change = f"{NEWEST} + 1, {apsw.format_sql_value(table)}, {pk}, '{operation}'{more}"
         return f"INSERT INTO {CHANGES} VALUES ({change});"
 
     key = _key_of(editor, table)
     ends = editor.look_up(_FOREIGN_KEYS, table)
-    compares = records_ends(editor)
     old, new = ([f"{row}.{quoted(name)}" for (name,) in editor.look_up(_COLUMNS, table)] for row in ("old", "new"))
     differs = " OR ".join(  # of whole rows, since a long OR would be too deep; only their types tell 1 from 1.0
         f"({', '.join(map(form.format, old))}) IS NOT ({', '.join(map(form.format, new))})"
         for form in ("{} COLLATE BINARY", "typeof({})")
     )
     rekeyed = " OR ".join(f"old.{column} IS NOT new.{column} COLLATE BINARY" for column in key)
-    updated = f"NOT ({rekeyed})" + f" AND ({differs})" * compares
+    updated = f"NOT ({rekeyed}) AND ({differs})"
     on = f"ON {quoted(table)}"
     aliases = ", ".join([*key, "rowid", "_rowid_", "oid"])
     kinds = {

@@ -7,8 +7,3 @@ and ``core/sqlite/rules.py`` has the rules of all.
 
 OLDEST, NEWEST = 10, 11
 """The oldest and newest protocol versions under which this release writes."""
-
-GROUPS_SINCE = 3
-KEPT_COUNTERS_SINCE = 6
-CHANGE_FEED_SINCE = 9
-COMPARING_WATCHES_SINCE = 10

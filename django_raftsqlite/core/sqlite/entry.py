@@ -423,8 +423,8 @@ class Entry:
     """A log entry. ``time`` is the leader's log time in ms, which never decreases.
 
     ``clock`` is the leader's wall clock in ms since the Unix epoch. It is used for point-in-time restores, and as the
-    starting value of fencing tokens after a restore. ``clock`` is 0 under protocol 1, and
-    in an entry that no leader wrote.
+    starting value of fencing tokens after a restore. ``clock`` is 0 under protocol 1, and in an entry that no leader
+    wrote.
     """
 
     time: int

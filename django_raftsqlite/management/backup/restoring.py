@@ -12,8 +12,6 @@ from django.core.management.base import CommandError
 from django.db import DatabaseError
 
 from ...backend.nodes import aliases
-from ...core.common.protocols import KEPT_COUNTERS_SINCE
-from ...core.exceptions import NotSupportedError
 from ...core.node.log.archive_keys import require_plain
 from ...core.node.registry import open_node
 from ...core.sqlite.determinism.connections import open_for_inspection
@@ -204,15 +202,10 @@ def continue_ids(states: States, state: State, ready: Ready) -> None:
             is_known = is_own
     keep_counters(ready.path, highest)
     if restored and not is_known:
-        since = f"after {written(until)} are not all known"
-    elif restored and status["protocol"]["used"] < KEPT_COUNTERS_SINCE:
-        since = "while this restore runs are not known until all members are upgraded"
-    else:
-        return
-    cluster.warn(
-        f"Warning: the ids that {cluster.alias} gave out {since}, and may be given out again. Sessions, links and "
-        "other systems that hold such an id would then refer to another row."
-    )
+        cluster.warn(
+            f"Warning: the ids that {cluster.alias} gave out after {written(until)} are not all known, and may be "
+            "given out again. Sessions, links and other systems that hold such an id would then refer to another row."
+        )
 
 
 def _record(states: States, base: Manifest) -> None:
@@ -220,10 +213,7 @@ def _record(states: States, base: Manifest) -> None:
     cluster = states.cluster
     replaces = bool(states.picked) or states.owner.empty or states.owner.database is None
     if replaces and not states.is_own(base):
-        try:
-            record_source(cluster.config, states.owner, base, cluster.options["timeout"])
-        except NotSupportedError:  # the cluster still uses the first release's protocol
-            cluster.inform(f"To restore from these backups again, add --from {base.origin[:ID_LENGTH]}.")
+        record_source(cluster.config, states.owner, base, cluster.options["timeout"])
 
 
 def _restore_uploads(context: Context, step: Step, state: State) -> set[str]:

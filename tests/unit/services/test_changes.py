@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import random
+import re
 from contextlib import closing
 from datetime import UTC, date, datetime
 from decimal import Decimal
@@ -401,9 +402,6 @@ def test_mistakes_are_named(monkeypatch):
         news(Product)
     with pytest.raises(TransactionManagementError, match="inside the loop"), transaction.atomic():
         news(Product)
-    monkeypatch.setattr(watches, "CHANGE_FEED_SINCE", 1000)
-    with pytest.raises(NotSupportedError, match="Start all members"):
-        migrate(begin(), Watch("Row"))
 
 
 def test_a_watch_can_be_squashed():
@@ -574,14 +572,22 @@ def test_a_generic_link_as_in_taggit_is_an_update_of_its_object(state):
     assert batches(row, item) == [("place_item", 1, "insert"), ("place_row", 2, "update")]
 
 
-def test_only_a_consumer_of_links_reloads_once_all_members_are_upgraded(linked, monkeypatch):
+def test_only_a_consumer_of_links_reloads_after_the_triggers_of_0_9_0(linked, monkeypatch):
     row, link = map(linked.apps.get_model, ["place.Row", "place.Link"])
+    triggers = watches._triggers
+
+    def of_0_9_0(editor, table):
+        """They record no ends of links, and compare no columns."""
+        newer = r" \|\| json_object\(.*?\)(?=\);)| AND \(\(old.*(?= BEGIN )"
+        return {name: re.sub(newer, "", text) for name, text in triggers(editor, table).items()}
+
     with monkeypatch.context() as patch:
-        patch.setattr(watches, "COMPARING_WATCHES_SINCE", 1000)
+        patch.setattr(watches, "_triggers", of_0_9_0)
         batches(row, link), news(row, name="plain")
         link.objects.create(row_id=1, owner_id=1).delete()
         assert batches(row, link) == [("place_link", 1, "insert"), ("place_link", 1, "delete")]
         sql("UPDATE place_row SET name = name WHERE id = 1")
+    sql(f"UPDATE {watches.POSITIONS} SET tables = replace(tables, ' with ends', '')")
     assert news(row, name="plain") == [("update", 1)]
     assert batches(row, link) == ["missed"], "it has not heard whose link that was"
     sql("UPDATE place_row SET name = name")

@@ -18,10 +18,16 @@ from django_raftsqlite.core.sqlite.entry import Base, Item, ItemKind, Outcome, S
 from django_raftsqlite.core.sqlite.errors import MalformedEntry, NodeFault
 from django_raftsqlite.core.sqlite.file.copying import Layout
 from django_raftsqlite.core.sqlite.replay.parts import PART_BYTES
-from django_raftsqlite.core.sqlite.replay.restoring import UnfitFile, decode_restore, prepare, send_file
+from django_raftsqlite.core.sqlite.replay.restoring import (
+    UnfitFile,
+    decode_restore,
+    keep_counters,
+    prepare,
+    send_file,
+)
 from django_raftsqlite.core.sqlite.tables import Archive, load_left
 
-from .replay import REGISTRARS, Replica, item, parts
+from .replay import REGISTRARS, Replica, item, parts, use_protocol
 
 Make = Callable[..., Replica]
 TABLE = "CREATE TABLE t(a)"
@@ -54,6 +60,15 @@ def restore(replica: Replica, path: Path, lineage: bytes = LINEAGE) -> Outcome:
     sent = send_file(path, lineage)
     (outcome,) = replica.apply(item(sent, parts(replica, sent)), solo=True)
     return outcome
+
+
+@pytest.mark.parametrize(("protocol", "following"), [(5, 3), (6, 51)])
+def test_a_restore_keeps_the_counters_from_protocol_6_on(make_replica, prepared, protocol, following) -> None:
+    replica = make_replica("CREATE TABLE u(id INTEGER PRIMARY KEY AUTOINCREMENT, x)", "INSERT INTO u VALUES (50, 0)")
+    replica.apply(use_protocol(protocol))
+    keep_counters(prepared, {})
+    assert restore(replica, prepared).status is Status.DONE
+    assert replica.rows("SELECT seq + 1 FROM sqlite_sequence") == [(following,)]
 
 
 def test_what_was_cached_is_not_brought_back(tmp_path: Path) -> None:
