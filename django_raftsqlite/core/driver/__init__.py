@@ -11,8 +11,7 @@
 - ``read_committed/``: transactions whose statements each see the newest state.
 - ``locking/``: a transaction's row locks and write set.
 - ``pinning.py``: rewrites an INSERT so that a revalidation returns the same ids.
-- ``functions.py``: tracks the functions, collations and extensions that only some SQLite connections have.
-- ``capabilities.py``: refuses writes that another member would compute differently.
+- ``functions/``: refuses SQL functions that another connection lacks, or another member computes differently.
 - ``counting.py``: the counters behind ``last_insert_rowid()``, ``changes()`` and ``total_changes()``.
 - ``types.py``: adapters for parameters, and converters for results.
 - ``literals.py``: inlines parameters when a statement has more than SQLite accepts.

@@ -34,11 +34,11 @@ from ..sqlite.sql.classify import Classified, Kind, classify, classify_read, may
 from ..sqlite.sql.direct_writes import Schema
 from ..sqlite.tables import read_base
 from ..sqlite.text import DEFINING, DML, has_keyword, masked, statements, traits
-from .capabilities import refuse_if_members_differ
 from .counting import Counting, Inserted
 from .errors import from_reader, from_statement, operational
 from .freshness import LOCAL, Freshness, ensure
-from .functions import Functions
+from .functions.capabilities import refuse_if_members_differ
+from .functions.local import Functions
 from .literals import MAX_PARAMETERS, with_literals
 from .locking.owner import RowLocked
 from .read_committed.transaction import ReadCommittedTransaction

@@ -15,10 +15,10 @@ from typing import Any, Final
 
 import apsw
 
-from ..exceptions import NotSupportedError
-from ..sqlite.determinism.extensions import Library, wording
-from ..sqlite.determinism.functions import COLLATION, FunctionRegistry
-from ..sqlite.determinism.names import (
+from ...exceptions import NotSupportedError
+from ...sqlite.determinism.extensions import Library, wording
+from ...sqlite.determinism.functions import COLLATION, FunctionRegistry
+from ...sqlite.determinism.names import (
     Names,
     Registration,
     SchemaUses,
@@ -31,11 +31,11 @@ from ..sqlite.determinism.names import (
     scan,
     schema_uses,
 )
-from ..sqlite.sql.classify import private_names
-from ..sqlite.text import traits
-from .errors import operational
-from .reading import Answer, Reader, Readers, bind, select
-from .script import Read
+from ...sqlite.sql.classify import private_names
+from ...sqlite.text import traits
+from ..errors import operational
+from ..reading import Answer, Reader, Readers, bind, select
+from ..script import Read
 
 _LOAD: Final = function("load_extension")
 _ADVICE: Final = "Register it with OPTIONS['functions'] instead (docs/functions.md)."

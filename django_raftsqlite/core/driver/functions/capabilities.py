@@ -5,13 +5,13 @@ from __future__ import annotations
 import weakref
 from typing import Final
 
-from ..common.clock import monotonic
-from ..common.waiting import wait_until
-from ..exceptions import NotSupportedError
-from ..node.api import Node
-from ..node.status_types import NodeStatus
-from ..sqlite.determinism.capabilities import LOCAL_TIME
-from ..sqlite.determinism.stemmer import STEMMER, stemmer_version
+from ...common.clock import monotonic
+from ...common.waiting import wait_until
+from ...exceptions import NotSupportedError
+from ...node.api import Node
+from ...node.status_types import NodeStatus
+from ...sqlite.determinism.capabilities import LOCAL_TIME
+from ...sqlite.determinism.stemmer import STEMMER, stemmer_version
 
 CONNECT_TIMEOUT_SECONDS: Final = 2.0
 """The time that a process waits for the members to connect before first comparing their C library functions."""
