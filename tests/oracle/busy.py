@@ -17,6 +17,7 @@ from django.db.models import F
 from django_raftsqlite import TransactionConflict
 from django_raftsqlite.core.driver import activity
 from django_raftsqlite.core.driver.locking import merging, pace, write_set
+from django_raftsqlite.core.driver.states import TransactionState
 from django_raftsqlite.core.node.rows import lock_manager, lock_table
 from django_raftsqlite.core.sqlite.dry_run import touched_rows
 from django_raftsqlite.core.sqlite.sql.direct_writes import Schema
@@ -67,9 +68,10 @@ def yield_lock() -> None:
     """Let the open transaction, if any, yield as it does when writers have waited for long enough."""
     driver = connection.connection
     with driver.lock:
-        if driver.transaction is not None and driver.transaction._writing and driver.transaction.lost is None:
+        if driver.transaction is not None:
             with driver.transaction._mutex:
-                driver.transaction._yield_if_certain()
+                if driver.transaction.state in {TransactionState.UNDER_LEASE, TransactionState.REPORTING}:
+                    driver.transaction._yield_if_certain()
 
 
 def hold(seed: int) -> None:

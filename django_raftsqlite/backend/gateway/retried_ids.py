@@ -8,6 +8,7 @@ from typing import Any
 
 from ...core.driver.connection import Connection
 from ...core.driver.serializable import SerializableTransaction
+from ...core.driver.states import TransactionState
 from ...core.driver.transaction import Transaction
 from ...core.exceptions import TransactionConflict
 from ...core.sqlite.entry import NewIds
@@ -32,8 +33,9 @@ class RetriedIds:
 
     def attempt_failed(self) -> None:
         """Collect the ids of the attempt's transactions that were rolled back."""
-        for watched in [each for each in self._watched if (each.successor or each).over]:
-            node, transaction = self._watched.pop(watched), watched.successor or watched
+        for watched in [each for each in self._watched if (each.successor or each).state is TransactionState.OVER]:
+            node = self._watched.pop(watched)
+            transaction = watched.successor or watched
             if not transaction.committed and (given := transaction.given_ids()):
                 self._given.setdefault(node, {}).update(given)
         self._unchecked = set(self._given)

@@ -6,7 +6,8 @@
 - ``spool.py``: keeps the unread rows of a long SELECT out of memory.
 - ``freshness.py``: the read levels, and the wait that each level requires.
 - ``transaction.py``: what all transactions share. ``activity.py``: a transaction's id, age and work.
-- ``serializable.py``: a serializable transaction, with a drawing of its states.
+- ``states.py``: a transaction's states, with a drawing, and the transitions between them.
+- ``serializable.py``: a serializable transaction.
 - ``script.py``: records a transaction's statements and results, so that the transaction can be revalidated.
 - ``read_committed/``: transactions whose statements each see the newest state.
 - ``locking/``: a transaction's row locks and write set.

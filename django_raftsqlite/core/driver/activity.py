@@ -33,7 +33,8 @@ class Activity:
         self.began = monotonic()
         self.lineage: bytes | None = None
         self.statement = ""  # the latest
-        self.work = self.pending_work = 0  # of the finished statements, and of the one that asks for locks
+        self.work = 0  # of the finished statements
+        self.pending_work = 0  # of the statement that asks for locks
         self.waited = 0.0  # the seconds spent in waits for other writers
         self.stays_because = ""  # why the transaction last kept the write lock against its policy
         self.committed = False  # whether its COMMIT has changed the database
@@ -63,7 +64,8 @@ class Activity:
 
     def add_work(self, rows: int) -> None:
         """Count a statement that has written or locked some rows."""
-        self.work, self.pending_work = self.work + _STATEMENT_WORK + rows, 0
+        self.work += _STATEMENT_WORK + rows
+        self.pending_work = 0
 
     def note_first_write(self, sql: str) -> None:
         """Record the statement from which others may have to wait."""
@@ -88,6 +90,8 @@ class Activity:
 
     def describe(self, name: str) -> Owner:
         """Describe the transaction as the owner of some row locks."""
-        age, work = monotonic() - self.began, (self.work + self.pending_work) // WORK_UNIT
-        statement, has_greenlets = shortened(self.statement), who_replaced_threads() is not None
+        age = monotonic() - self.began
+        work = (self.work + self.pending_work) // WORK_UNIT
+        statement = shortened(self.statement)
+        has_greenlets = who_replaced_threads() is not None
         return Owner(name, os.getpid(), *self._thread, age, work, statement, self.lineage or b"", has_greenlets)

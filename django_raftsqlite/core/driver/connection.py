@@ -22,6 +22,7 @@ from .executor import Executor
 from .freshness import Freshness
 from .reading import Answer, Readers
 from .slow import WatchedExecutor
+from .states import TransactionState
 from .transaction import Transaction
 
 _Cursor = TypeVar("_Cursor", bound=Cursor)
@@ -113,10 +114,12 @@ class Connection:
         def after_setup(run: Callable[..., _Result], *arguments: Any) -> _Result:
             for sql in statements:
                 executor.run(sql, ())
-            self.run, self.run_many = executor.run, executor.run_many
+            self.run = executor.run
+            self.run_many = executor.run_many
             return run(*arguments)
 
-        self.run, self.run_many = partial(after_setup, executor.run), partial(after_setup, executor.run_many)
+        self.run_many = partial(after_setup, executor.run_many)
+        self.run = partial(after_setup, executor.run)
 
     # ---- PEP 249
 
@@ -231,7 +234,7 @@ class Connection:
         a time limit ended the transaction.
         """
         transaction = self._executor.transaction
-        return transaction is not None and transaction.lost is not None
+        return transaction is not None and transaction.state is TransactionState.LOST
 
     @property
     def claim(self) -> bytes | None:
@@ -240,7 +243,7 @@ class Connection:
         return None if session is None else session.claim
 
     def keep_turn(self) -> None:
-        """Make the open transaction, if any, take the write lease at the next statement and keep it to the end.
+        """Make the open transaction, if any, take the write lock at the next statement and keep it to the end.
 
         Call ``connection.connection.keep_turn()`` inside ``atomic()``, before the first query. Nobody can then change
         what the transaction reads. Other writers wait until it ends, or time out. A late call can deadlock.

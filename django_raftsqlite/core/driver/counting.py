@@ -25,7 +25,9 @@ class Inserted:
     __slots__ = ("_may_change", "rowid", "seen")
 
     def __init__(self, rowid: int, *, may_change: bool = False) -> None:
-        self.rowid, self._may_change, self.seen = rowid, may_change, False
+        self.rowid = rowid
+        self._may_change = may_change
+        self.seen = False
 
     def warn_if_unsafe(self) -> None:
         """Warn an application that asks for a rowid which the row may not keep."""
@@ -62,19 +64,22 @@ class Counting:
 
     def __init__(self) -> None:
         self.inserted: Inserted | None = None
-        self.changes = self.total = 0
+        self.changes = 0
+        self.total = 0
         self.may_omit_rows = False  # those that a failed statement has kept
 
     def wrote(self, rowcount: int, inserted: Inserted | None) -> None:
         """Record a finished INSERT, UPDATE or DELETE."""
-        self.changes, self.may_omit_rows = rowcount, False
+        self.changes = rowcount
+        self.may_omit_rows = False
         self.total += rowcount
         self.inserted = inserted or self.inserted
 
     def continue_from(self, counts: Counts) -> None:
         """Take over the counters of an earlier connection."""
         self.inserted = Inserted(counts.rowid) if counts.rowid else None
-        self.changes, self.total = counts.changes, counts.total
+        self.changes = counts.changes
+        self.total = counts.total
 
     def counts(self, sql: str = "", definitions: str = "") -> Counts:
         """Return the current counters, for the ``sql`` that may read them, itself or through ``definitions``.

@@ -45,6 +45,7 @@ from .read_committed.transaction import ReadCommittedTransaction
 from .reading import Answer, Reader, Readers, bind, moment
 from .script import Read
 from .serializable import SerializableTransaction
+from .states import TransactionState
 from .transaction import Transaction, read_from_file
 from .types import adapt_all
 from .waiting.deadline import Deadline, Limits, wait_for_write_lock
@@ -78,7 +79,9 @@ class Executor:
         committed: Callable[[], None] | None = None,
         patient: bool = True,
     ) -> None:
-        self.read_committed = self.relaxes_immediate = self.is_like_psycopg = False
+        self.read_committed = False
+        self.relaxes_immediate = False
+        self.is_like_psycopg = False
         self._patient = patient
         self._is_busy = False  # whether a statement is under way, and is not just reading this node's file
         self._seen: Base | None = None  # what a transaction's session saw that this node's file may still lack
@@ -117,12 +120,14 @@ class Executor:
             action()
         except BaseException as error:
             self._note_unknown(error)
-            if self.is_like_psycopg and isinstance(error, IntegrityError) and not transaction.over:
+            is_open = transaction.state is not TransactionState.OVER
+            if is_open and self.is_like_psycopg and isinstance(error, IntegrityError):
                 transaction.rollback()
             raise
         finally:
-            if transaction.over:
-                self.transaction, self._seen = None, transaction.seen or self._seen
+            if transaction.state is TransactionState.OVER:
+                self.transaction = None
+                self._seen = transaction.seen or self._seen
             if transaction.committed:
                 if transaction.schema_words:
                     self._readers.forget_schema()
@@ -177,21 +182,12 @@ class Executor:
         try:
             classified = classify(home.connection, sql)
             if classified.kind is Kind.READ and self.transaction is not None:
-                if self.transaction.has_written:
-                    self._readers.check_schema()
-                if self._hidden_counting(sql):
-                    classified = replace(classified, counting=True)
+                classified = self._with_hidden_counting(self.transaction, sql, classified)
         except Exception as error:
             raise_if_interruption(error)
             classified = self._classified_after(error, sql)
         if self.trace is not None:
             self.trace(sql)
-        if self.transaction is None and classified.for_update:
-            # A lock that ends with the statement is useless, so begin a transaction unless in autocommit mode.
-            # sqlite3 has no locking read, and so no such rule.
-            if self.begin_word is None:
-                return self._read_locked(sql, parameters, classified)
-            self._begin(self.begin_word or self._transaction_mode)
         transaction = self.transaction
         if transaction is not None:
             transaction.deadline.restart()
@@ -199,9 +195,27 @@ class Executor:
                 transaction.check()
             if classified.kind is Kind.READ:
                 return self._read_in(transaction, sql, parameters, classified)
+        elif classified.for_update:
+            return self._begin_with_locking_read(sql, parameters, classified)
         elif classified.kind is Kind.READ:
             return self._read_alone(home, sql, parameters, classified)
         return _RUN[classified.kind](self, sql, parameters, classified)
+
+    def _with_hidden_counting(self, transaction: Transaction, sql: str, classified: Classified) -> Classified:
+        """Mark a transaction's read as counting if it may read the counters through a view."""
+        if transaction.has_written:
+            self._readers.check_schema()
+        return replace(classified, counting=True) if self._hidden_counting(sql) else classified
+
+    def _begin_with_locking_read(self, sql: str, parameters: Any, classified: Classified) -> Answer:
+        """Begin a transaction, unless in autocommit mode, because a lock that ends with its statement is useless.
+
+        sqlite3 has no locking read, and so no such rule.
+        """
+        if self.begin_word is None:
+            return self._read_locked(sql, parameters, classified)
+        self._begin(self.begin_word or self._transaction_mode)
+        return self._read_in(self._opened, sql, parameters, classified)
 
     def _read_alone(self, reader: Reader, sql: str, parameters: Any, classified: Classified) -> Answer:
         """Run a read on this node's newest state, without a transaction's snapshot."""
@@ -220,7 +234,8 @@ class Executor:
     def _run_on(
         self, reader: Reader, sql: str, parameters: Any, classified: Classified, read: Read | None = None
     ) -> Answer:
-        counting, connection = self.counting, reader.connection
+        counting = self.counting
+        connection = reader.connection
         if classified.counting or reader.private or counting.may_omit_rows:
             is_temporary = counting.may_omit_rows and reader.private and private_names(connection, sql)
             temporary = connection.execute(_TEMPORARY_DEFINITIONS).get if is_temporary else ""
@@ -273,18 +288,18 @@ class Executor:
         if isinstance(transaction, ReadCommittedTransaction):
             return self._read_newest(transaction, sql, parameters, classified)
         assert isinstance(transaction, SerializableTransaction)
-        if transaction.session is not None or needs_write_lock:
+        if transaction.is_writing or needs_write_lock:
             self.functions.check_locked_read(sql)
         if classified.for_update and not transaction.policy.locks_rows:
             transaction.lock()
         if classified.skip_locked:
-            if transaction.session is None:
+            if not transaction.is_writing:
                 empty = self._lock_unless_empty(transaction, sql, parameters, classified)
                 if empty is not None:
                     return empty
         elif needs_write_lock:
             transaction.write(self._pragmas, reason=sql, nowait=classified.nowait)
-        if transaction.session is not None:
+        if transaction.is_writing:
             return self._read_in_session(transaction, sql, parameters, classified)
         return self._read_snapshot(transaction, sql, parameters, classified)
 
@@ -293,7 +308,8 @@ class Executor:
     ) -> Answer:
         if self._reads is not None:
             self._reads()  # The session satisfies every read level, but the callback must still see the read.
-        is_plain, is_long = not (classified.for_update or classified.counting), self._readers.chunked
+        is_plain = not (classified.for_update or classified.counting)
+        is_long = self._readers.chunked
         if is_plain and is_long and (answer := self._read_long(transaction, sql, parameters)):
             return answer
         is_local = is_plain and not is_long and classified.keyword == "SELECT"
@@ -373,7 +389,7 @@ class Executor:
             transaction.write(self._pragmas, reason=sql, unless_empty=again)
         except LeaseTimeout:
             return Answer(probe.columns)
-        return Answer(probe.columns) if transaction.session is None else None
+        return None if transaction.is_writing else Answer(probe.columns)
 
     def _read_locked(self, sql: str, parameters: Any, classified: Classified) -> Answer:
         """Run SELECT ... FOR UPDATE in autocommit mode: wait for the lease (unless NOWAIT), read, and release."""
@@ -413,12 +429,14 @@ class Executor:
 
         Such a write depends on no earlier read, so a conflict or a lost lease only causes a retry, until the timeout.
         """
-        pragmas, changes = dict(self._pragmas), self.counting.changes
+        pragmas = dict(self._pragmas)
+        changes = self.counting.changes
         self._end_deferral()
         deadline = self._new_deadline()
         until = deadline.for_write_lock()
         # Near row locks, a write is a read committed transaction. But a view would undo the rows that OR FAIL keeps.
-        near_locks, locks_rows = False, self.read_committed and classified.dml and not has_keyword(sql, "FAIL")
+        locks_rows = self.read_committed and classified.dml and not has_keyword(sql, "FAIL")
+        near_locks = False
         while True:
             schema = self._readers.schema()
             refuse_if_members_differ(self._node, schema.c_functions_for(classified), self.timeout, in_schema=True)
@@ -537,7 +555,7 @@ class Executor:
                 failure = error
             # OR FAIL and RAISE(FAIL) keep the rows before the one that failed.
             kept = failure is None or failure.sqlite_errorcode & 0xFF == apsw.SQLITE_CONSTRAINT
-            if kept and not transaction.over:
+            if kept and transaction.state is not TransactionState.OVER:
                 self.finish(transaction.commit)
         finally:
             if self.transaction is not None:
@@ -555,13 +573,15 @@ class Executor:
         """
         if not (classified.counting or (writes and (self._readers.schema().counting or self._hidden_counting(sql)))):
             return None
-        counts = self.counting.counts(sql, hidden := self._hidden_counting(sql))
+        hidden = self._hidden_counting(sql)
+        counts = self.counting.counts(sql, hidden)
         is_set = writes and classified.dml and "changes" in hidden.lower()
         return counts._replace(changes=~counts.changes) if is_set else counts
 
     def _hidden_counting(self, sql: str) -> str:
         """Return the definitions of the views, triggers and defaults through which ``sql`` may read the counters."""
-        schema, transaction = self._readers.schema(), self.transaction
+        schema = self._readers.schema()
+        transaction = self.transaction
         if transaction and (transaction.counting or transaction.schema_words & {"view", "trigger", "rename"}):
             return schema.counting + transaction.counting
         return schema.counting if schema.may_hide_counting(sql) else ""
@@ -583,14 +603,7 @@ class Executor:
     def _local(self, sql: str, parameters: Any, classified: Classified) -> Answer:
         transaction = self.transaction
         if transaction is not None and classified.private and classified.keyword not in {"ATTACH", "DETACH"}:
-            if transaction.policy.reads_take_lock:
-                transaction.write(self._pragmas, reason=sql)
-            if transaction.is_writing or transaction.in_savepoint:
-                raise NotSupportedError(
-                    "Temporary and attached tables exist on this connection only; they cannot be written in a"
-                    " transaction that has written to the database, or within a savepoint."
-                )
-            reader = transaction.reader or self._open_snapshot(transaction)
+            reader = self._reader_for_private_write(transaction, sql)
         else:
             reader = self._readers.idle()
         if classified.private:
@@ -609,6 +622,17 @@ class Executor:
         if classified.insert:
             answer.inserted = self.counting.inserted
         return answer
+
+    def _reader_for_private_write(self, transaction: Transaction, sql: str) -> Reader:
+        """Return the reader on which a transaction writes its temporary and attached tables, if it still may."""
+        if transaction.policy.reads_take_lock:
+            transaction.write(self._pragmas, reason=sql)
+        if transaction.is_writing or transaction.in_savepoint:
+            raise NotSupportedError(
+                "Temporary and attached tables exist on this connection only; they cannot be written in a"
+                " transaction that has written to the database, or within a savepoint."
+            )
+        return transaction.reader or self._open_snapshot(transaction)
 
     def _count_local(self, reader: Reader, classified: Classified) -> int:
         if classified.dml:
@@ -660,7 +684,8 @@ class Executor:
         return Mode.RELAXED_IMMEDIATE if immediate else Mode.READ_COMMITTED
 
     def _new(self, policy: Policy, deadline: Deadline, **options: Any) -> Transaction:
-        shared, options = (self._node, self._readers, deadline), {"policy": policy, "fences": self.fences, **options}
+        shared = (self._node, self._readers, deadline)
+        options = {"policy": policy, "fences": self.fences, **options}
         if policy.checks_reads:
             return SerializableTransaction(*shared, must_stay=self.must_stay, patient=self._patient, **options)
         return ReadCommittedTransaction(*shared, freshen=self._freshen, **options)
@@ -668,7 +693,8 @@ class Executor:
     def _open(self, mode: Mode, deadline: Deadline, **options: Any) -> Transaction:
         transaction = self._new(POLICIES[mode], deadline, **options)
         on_interruption(transaction.rollback)  # the caller never learns of a transaction that its statement began
-        self._is_busy, self.transaction = True, transaction
+        self._is_busy = True
+        self.transaction = transaction
         return transaction
 
     def _able_to_write(self, transaction: Transaction) -> Transaction:
@@ -690,7 +716,7 @@ class Executor:
     def keep_turn(self) -> None:
         """Make the open transaction, if there is one, take the write lease at its next statement and keep it."""
         if (transaction := self.transaction) is not None:
-            if not (transaction.policy.checks_reads or transaction.is_writing or transaction.lost):
+            if not (transaction.policy.checks_reads or transaction.is_writing):
                 transaction = self._serialize(POLICIES[Mode.IMMEDIATE])
             transaction.keep_turn()
 
@@ -754,8 +780,9 @@ class Executor:
                 ) from error
             raise
         finally:
-            if transaction.over:
-                self.transaction, self._seen = None, transaction.seen or self._seen
+            if transaction.state is TransactionState.OVER:
+                self.transaction = None
+                self._seen = transaction.seen or self._seen
 
     def _adapted(self, sql: str, parameters: Any) -> Parameters:
         if isinstance(parameters, dict) or (parameters is not None and hasattr(parameters, "keys")):

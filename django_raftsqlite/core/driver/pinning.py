@@ -54,7 +54,8 @@ class Pins:
     def rewrite(self) -> None:
         """Give each INSERT its explicit ids. Call this only when the ids are reserved."""
         for rows, sql in self.inserts:
-            rows.step.statement, rows.reserved = rows.step.statement._replace(sql=sql), True
+            rows.step.statement = rows.step.statement._replace(sql=sql)
+            rows.reserved = True
 
 
 class NewRows:
@@ -78,7 +79,8 @@ class NewRows:
             return
         step.ids.append(ids)
         key = ids.table, folded(ids.column)
-        self._all.append(rows := _NewRows(step, seen=bool(result.rows) and _mentions(sql, *key)))
+        rows = _NewRows(step, seen=bool(result.rows) and _mentions(sql, *key))
+        self._all.append(rows)
         self._pending.append(rows)
         if not rows.seen:
             unseen = self._unseen.setdefault(key, [])
@@ -101,11 +103,13 @@ class NewRows:
         If the new rows are ``locked``, all ids stay as they are. Where they cannot be reserved, the table's counter
         is left alone, so that the next INSERT of another writer gets a locked id and waits.
         """
-        inserts, unpinned = [], set()
+        inserts = []
+        unpinned = set()
         parse = lru_cache(maxsize=16)(_parse)  # an import repeats a few texts, which may be too long to keep
         self._pending = [rows for rows in self._pending if not (rows.reserved or rows.needs_no_pin)]
         for rows in self._pending:
-            step, ids = rows.step, rows.step.ids[-1]
+            step = rows.step
+            ids = rows.step.ids[-1]
             if not (locked or rows.known):
                 continue
             try:
@@ -134,7 +138,8 @@ def _place(inserts: list[_NewRows], number: int) -> int:
 
 
 def _mentions(sql: str, table: str, column: str) -> bool:
-    return table in (words := _words(sql)) and not words.isdisjoint((column, *_ANY_COLUMN))
+    words = _words(sql)
+    return table in words and not words.isdisjoint((column, *_ANY_COLUMN))
 
 
 @cached_if_short(256)
@@ -188,7 +193,8 @@ def pin(statement: Statement, ids: NewIds, parse: _Parse | None = None) -> str |
     Each row of VALUES uses up one id, even if it is ignored or updates another row. Raise CannotPin for other forms
     of INSERT, and if the ids cannot be reserved.
     """
-    column, rowid_names = folded(ids.column), _rowid_names(statement.sql)
+    column = folded(ids.column)
+    rowid_names = _rowid_names(statement.sql)
     columns, *rows = (parse or _parse)(statement.sql, rowid_names | {column})
     names = [folded(value.tokens[0].name) for value in columns]
     given = [row[names.index(column)] for row in rows] if column in names else []
@@ -198,11 +204,18 @@ def pin(statement: Statement, ids: NewIds, parse: _Parse | None = None) -> str |
     if not (automatic and ids.reservable) or ids.last - ids.first + 1 != len(rows):
         raise CannotPin
     if given:
-        edits = [(value.start, len("NULL"), str(each)) for each, value in enumerate(given, ids.first)]
-    else:
-        edits = [(columns[0].start, 0, f"{quoted(ids.column)}, ")]
-        edits += [(row[0].start, 0, f"{each}, ") for each, row in enumerate(rows, ids.first)]
-    return _edited(statement.sql, edits)
+        return _with_ids_for_nulls(statement.sql, given, ids)
+    return _with_id_column(statement.sql, columns, rows, ids)
+
+
+def _with_ids_for_nulls(sql: str, nulls: list[_Value], ids: NewIds) -> str:
+    return _edited(sql, [(null.start, len("NULL"), str(each)) for each, null in enumerate(nulls, ids.first)])
+
+
+def _with_id_column(sql: str, columns: list[_Value], rows: list[list[_Value]], ids: NewIds) -> str:
+    edits = [(columns[0].start, 0, f"{quoted(ids.column)}, ")]
+    edits += [(row[0].start, 0, f"{each}, ") for each, row in enumerate(rows, ids.first)]
+    return _edited(sql, edits)
 
 
 def _text(value: _Value) -> str:
@@ -219,7 +232,8 @@ def _is_explicit(value: _Value, statement: Statement) -> bool:
 
 def _edited(sql: str, edits: list[tuple[int, int, str]]) -> str:
     """Apply edits, sorted by position, to ``sql``. Each edit is (position, replaced length, new text)."""
-    parts, done = [], 0
+    parts = []
+    done = 0
     for start, length, text in edits:
         parts += [sql[done:start], text]
         done = start + length
@@ -232,9 +246,24 @@ def _parse(sql: str, key: frozenset[str]) -> list[list[_Value]]:
     OR REPLACE and an upsert on the id, whose names are ``key``, are refused. If another row took the same id, a rerun
     would overwrite that row and still give the same result.
     """
+    outer, lists = _split_lists(sql)
+    shape = _SHAPE.fullmatch(" ".join(each.text.upper() if each.kind in {"word", "other"} else "_" for each in outer))
+    if shape is None or (upserts := shape["rest"].count("ON CONFLICT")) > 1 or "CONFLICT DO UPDATE" in shape["rest"]:
+        raise CannotPin
+    count = 1 + shape["rows"].count("(")
+    if upserts and any(
+        folded(value.tokens[0].name) in key for target in lists[count : count + 1] for value in target
+    ):
+        raise CannotPin
+    return lists[:count]
+
+
+def _split_lists(sql: str) -> tuple[list[Token], list[list[_Value]]]:
+    """Return the tokens outside all parentheses, and the items of each outermost list. Raise CannotPin."""
     outer: list[Token] = []
     lists: list[list[_Value]] = []
-    depth = parameters = 0
+    depth = 0
+    parameters = 0
     before = Token("other", "")
     for start, token in located_tokens(sql):
         if token.text in {":", "@", "$"} or (before.text == "?" and token.text.isdecimal()):
@@ -251,15 +280,7 @@ def _parse(sql: str, key: frozenset[str]) -> list[list[_Value]]:
         depth += token.text == "("
         parameters += token.text == "?"
         before = token
-    shape = _SHAPE.fullmatch(" ".join(each.text.upper() if each.kind in {"word", "other"} else "_" for each in outer))
-    if shape is None or (upserts := shape["rest"].count("ON CONFLICT")) > 1 or "CONFLICT DO UPDATE" in shape["rest"]:
-        raise CannotPin
-    count = 1 + shape["rows"].count("(")
-    if upserts and any(
-        folded(value.tokens[0].name) in key for target in lists[count : count + 1] for value in target
-    ):
-        raise CannotPin
-    return lists[:count]
+    return outer, lists
 
 
 _parse_recent = lru_cache(maxsize=2)(_parse)

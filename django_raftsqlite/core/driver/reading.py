@@ -227,7 +227,8 @@ class Stream:
             return
         if stop is not None:
             self.reader.connection.set_progress_handler(stop, _STEPS_BETWEEN_CHECKS, id=Stream)
-        spool = self._spool = Spool(Path(self.reader.connection.filename))
+        spool = Spool(Path(self.reader.connection.filename))
+        self._spool = spool
         count = 1
         try:
             while self._raw is not None and (rows := self._step(count)):
@@ -298,7 +299,8 @@ def select(reader: Reader, sql: str, parameters: Any, owner: Readers, read: Read
     ``read`` records the result in a transaction's script. Raise PEP 249's exceptions, or the errors of binding.
     """
     # Take the spare cursor away while in use, because a Python function in the SQL may run nested statements.
-    raw, reader.spare = reader.spare or reader.connection.cursor(), None
+    raw = reader.spare or reader.connection.cursor()
+    reader.spare = None
     rows: list[Row] = []
     failure: Exception | None = None
     begun = False
@@ -311,9 +313,11 @@ def select(reader: Reader, sql: str, parameters: Any, owner: Readers, read: Read
         if traits(sql).verb == "PRAGMA":  # A pragma that finds nothing does not check its copy of the schema.
             reader.connection.execute("SELECT 1 FROM sqlite_schema LIMIT 0")
         try:
-            raw.execute(sql, bound := bindable(parameters))
+            bound = bindable(parameters)
+            raw.execute(sql, bound)
         except KeyError:
-            raw.execute(sql, bound := bind(reader, sql, parameters))
+            bound = bind(reader, sql, parameters)
+            raw.execute(sql, bound)
         begun = True
         try:
             columns = raw.get_description()
@@ -349,7 +353,8 @@ def bind(reader: Reader, sql: str, parameters: Any) -> Any:
 
     A mapping keeps only the names that the statement uses. Raise PEP 249's exceptions, or the errors of binding.
     """
-    adapted, has_failed = adapt_all(parameters), False
+    adapted = adapt_all(parameters)
+    has_failed = False
     names: tuple[str | None, ...] = ()
 
     def stop(cursor: apsw.Cursor, _sql: str, _bindings: Any) -> bool:
@@ -434,7 +439,8 @@ class Readers:
         """Return a reader without an open read, which therefore sees the latest writes."""
         reader = self.current()
         if not self.serves(reader):
-            outdated, reader = reader, self._another()
+            outdated = reader
+            reader = self._another()
             if not outdated.open:
                 self._release(outdated)
         if reader.open:

@@ -59,7 +59,8 @@ class Read:
             self._kept = rows
             return
         if self._digest is None:
-            self._digest, self._kept = RowHash(self._kept or ()), None
+            self._digest = RowHash(self._kept or ())
+            self._kept = None
         self._digest.add(rows)
 
     def failed(self, error: Exception) -> None:
@@ -71,7 +72,8 @@ class Read:
         if isinstance(outcome, Result):
             self.add(outcome.rows)
         else:
-            self.code, self.kind = outcome.code, outcome.kind
+            self.code = outcome.code
+            self.kind = outcome.kind
         self.complete = True
 
     @property

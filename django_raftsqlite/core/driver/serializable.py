@@ -1,23 +1,9 @@
-"""A serializable transaction: a read snapshot that becomes a write session at its first write.
-
-These are the values of :class:`Phase`::
-
-                 a read                  a write, or a locking read
-    BEGIN ──► EMPTY ──────► SNAPSHOT ─────────────────────► HAS_WRITE_LOCK ◄───────┐
-                │                                            ▲  │ │                │ revalidate
-                └────────────────────────────────────────────┘  │ └► YIELDED ──────┤
-                  a write, a locking read, or any statement     │    (idle)        │
-                  in an immediate mode                          └► WAITS_FOR_ROW ──┘
-
-    any state ── a failed revalidation, a deadlock, an interruption ──► LOST ── ROLLBACK ──► OVER
-    any other state ── COMMIT, ROLLBACK, or a rollback by SQLite ──────────────────────► OVER
-"""
+"""A serializable transaction: a read snapshot that becomes a write session at its first write."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from enum import Enum, auto
 from functools import partial
 from math import inf
 from typing import Any
@@ -44,31 +30,13 @@ from .locking.write_set import TOO_LARGE
 from .pinning import NewRows, Pins
 from .reading import Reader
 from .script import Read, Script, Step
+from .states import SERIALIZABLE, TransactionState
 from .transaction import Transaction
 from .waiting.deadline import is_outage
 from .waiting.lease_client import not_in_time
 
 UNSEEN_SECONDS = 0.1
 """The longest time for which a transaction reads locally, without learning whether it still has the write lock."""
-
-
-class Phase(Enum):
-    """Where a serializable transaction is between BEGIN and its end."""
-
-    EMPTY = auto()
-    """The transaction has neither a snapshot nor a write session."""
-    SNAPSHOT = auto()
-    """The transaction reads from a snapshot of this node's file."""
-    HAS_WRITE_LOCK = auto()
-    """The transaction runs speculatively. If the host has revoked the write lock, the next statement finds out."""
-    YIELDED = auto()
-    """The transaction has yielded the write lock, and its next statement revalidates it."""
-    WAITS_FOR_ROW = auto()
-    """A statement or COMMIT has met a row lock, and runs again when the row is free."""
-    LOST = auto()
-    """A failure has rolled the transaction back, and only ROLLBACK is accepted."""
-    OVER = auto()
-    """The lease is released, and the connection is in autocommit mode again."""
 
 
 class SerializableTransaction(Transaction):
@@ -91,6 +59,8 @@ class SerializableTransaction(Transaction):
     undone. ``_net`` holds the statements that COMMIT sends. ``new_rows`` has the ids that the transaction was given.
     """
 
+    transitions = SERIALIZABLE
+
     def __init__(
         self, *arguments: Any, patient: bool = True, must_stay: Callable[[], bool] = lambda: False, **options: Any
     ) -> None:
@@ -99,58 +69,39 @@ class SerializableTransaction(Transaction):
         self._must_stay = must_stay
         self._timeout = self.deadline.limits.cluster
         self._snapshot_lost: str | None = None  # why the node ended the snapshot
-        self._ended_session: WriteSession | None = None  # the session that ended when the transaction yielded
         self._script = Script()
         self._net: list[Step] = []
         self._script_base: Base | None = None  # the state on which the whole script last gave its results
-        self._waits_for_row = False
         self._answered = -inf  # when the host last answered a statement, if local reads may follow
         self._was_awaited = False  # by that answer
         self._read_locally_at = -inf  # if the host has not been called since
         self._own_locks: RowLocks | None = None
         self._parents: dict[RowLock, None] = {}
-        self._checks_locks = self._awaits_all_locks = False  # in the present session
+        self._checks_locks = False  # in the present session
+        self._awaits_all_locks = False  # likewise
         self.new_rows = NewRows()
-
-    @property
-    def state(self) -> Phase:
-        """The transaction's state."""
-        if self.over:
-            return Phase.OVER
-        if self.lost is not None:
-            return Phase.LOST
-        if self._waits_for_row:
-            return Phase.WAITS_FOR_ROW
-        if self.session is not None:
-            return Phase.YIELDED if self.session is self._ended_session else Phase.HAS_WRITE_LOCK
-        return Phase.EMPTY if self.reader is None else Phase.SNAPSHOT
 
     @property
     def has_written(self) -> bool:
         return any(step.undone for step in self._net)
 
-    @property
-    def is_writing(self) -> bool:
-        return self.session is not None
-
     def given_ids(self) -> Mapping[NewIds, object]:
         return self.new_rows.given()
-
-    def _active_session(self) -> WriteSession | None:
-        return self.session if self.state is Phase.HAS_WRITE_LOCK else None
 
     # ---- reads in the snapshot
 
     def _note_snapshot(self, reader: Reader, base: Base) -> None:
         """Raise TransactionConflict if the node has ended an earlier snapshot, and a result has changed since."""
-        why, is_same = self._snapshot_lost, base.lineage == self.activity.lineage
+        why = self._snapshot_lost
+        is_same = base.lineage == self.activity.lineage
         try:
             if why is not None and not (is_same and self._script.holds_on(reader.connection)):
                 raise rolled_back(why)
         except BaseException as error:
             self._lose(error)
             raise
-        self.base, self.activity.lineage = base, base.lineage
+        self.base = base
+        self.activity.lineage = base.lineage
 
     def give_up(self, why: str, /) -> None:
         """The next read opens a new snapshot, and fails with the reason ``why`` if an earlier result has changed."""
@@ -176,10 +127,12 @@ class SerializableTransaction(Transaction):
         If this raises TransactionConflict or Ended, the transaction was rolled back. After LeaseTimeout or
         Unavailable, the transaction continues unchanged.
         """
-        if self.session is not None:
+        if self.is_writing:
             return
         self._readers.drain()
-        self.lease.pragmas, self.lease.reason, self.activity.statement = dict(pragmas), reason, reason
+        self.lease.pragmas = dict(pragmas)
+        self.lease.reason = reason
+        self.activity.statement = reason
         deadline = self.deadline.for_write_lock()
         try:
             if unless_empty is not None:
@@ -191,23 +144,32 @@ class SerializableTransaction(Transaction):
             raise
         if session is None:
             return
+        session = self._carry_over(session, deadline)
+        self.lease.session = session
+        self.activity.note_first_write(reason)
+        self._script_base = session.base
+        self.seen = session.base
+        self.close_snapshot()
+        if self.defer_foreign_keys:
+            self.execute("PRAGMA defer_foreign_keys = 1", None, writes=True, undone=False)
+
+    def _carry_over(self, session: WriteSession, deadline: float) -> WriteSession:
+        """Bring the reads and savepoints so far into the first session, and return the session that has them."""
         try:
             self.activity.lineage = self.activity.lineage or session.base.lineage
             if self.base is not None and session.base != self.base:
                 session = self._run_again(session, deadline)
             elif self._savepoints:
                 session = self._open_savepoints(session, deadline)
+            self._move_to(TransactionState.HAS_WRITE_LOCK)
         except BaseException as error:
             session.rollback()
-            if isinstance(error, TransactionConflict | Ended):
+            if isinstance(error, TransactionConflict | Ended) or self.state is TransactionState.OVER:
                 self._lose(error)
+            else:
+                self._move_to(TransactionState.READING)
             raise
-        self.lease.session = session
-        self.activity.note_first_write(reason)
-        self._script_base = self.seen = session.base
-        self.close_snapshot()
-        if self.defer_foreign_keys:
-            self.execute("PRAGMA defer_foreign_keys = 1", None, writes=True, undone=False)
+        return session
 
     def _begin(self, deadline: float) -> WriteSession:
         return self.lease.wait(deadline, self._request_write_lock)
@@ -268,10 +230,10 @@ class SerializableTransaction(Transaction):
         while True:
             try:
                 if isinstance(cause, RowLocked):
-                    self._waits_for_row = True
+                    self._move_to(TransactionState.WAITS_FOR_ROW)
                     self._wait_for_row(session, cause)
-                    self._waits_for_row = False
                     deadline = self.deadline.for_write_lock()
+                self._move_to(TransactionState.REVALIDATING)
                 if isinstance(cause, Moved):
                     session.resume()
                 elif cause is not None:
@@ -295,11 +257,9 @@ class SerializableTransaction(Transaction):
                 raise not_in_time(error) from error
             except BaseException as error:
                 session.rollback()
-                if isinstance(error, LeaseTimeout) and self.state is not Phase.WAITS_FOR_ROW:
+                if isinstance(error, LeaseTimeout) and self.state is not TransactionState.WAITS_FOR_ROW:
                     raise not_in_time(error) from error
                 raise
-            finally:
-                self._waits_for_row = False
             self._script_base = session.base
             return session
 
@@ -310,12 +270,15 @@ class SerializableTransaction(Transaction):
         """
         assert self.session is not None
         on_interruption(self.session.rollback)
-        session, self.lease.session = self.session, None
+        self._move_to(TransactionState.REVALIDATING)
+        session = self.session
+        self.lease.session = None
         try:
             if not isinstance(cause, RowLocked) and monotonic() >= self.deadline.for_statement():
                 session.rollback()
                 raise not_in_time(cause) from cause
             self.lease.session = self._run_again(session, self.deadline.for_write_lock(), cause)
+            self._move_to(TransactionState.HAS_WRITE_LOCK)
         except BaseException as error:
             self._lose(error)
             raise
@@ -332,8 +295,10 @@ class SerializableTransaction(Transaction):
     ) -> Result:
         """The statement enters the script, unless SKIP LOCKED has found nothing. So it may later find rows."""
         statement = Statement(sql, parameters, *self.activity.time_and_seed(), counts=counts)
-        self.activity.statement, self.inserted = sql, None
-        self._answered = self._read_locally_at = -inf
+        self.activity.statement = sql
+        self.inserted = None
+        self._answered = -inf
+        self._read_locally_at = -inf
         if writes:
             self._local_reads.note_write(sql)
         try:
@@ -351,7 +316,8 @@ class SerializableTransaction(Transaction):
             elif not self.session.in_transaction:
                 self._end()
             raise failure from error
-        self._answered, self._was_awaited = monotonic(), result.awaited
+        self._answered = monotonic()
+        self._was_awaited = result.awaited
         if result.lastrowid is not None:
             self.inserted = Inserted(result.lastrowid)
         if writes:
@@ -363,15 +329,17 @@ class SerializableTransaction(Transaction):
 
     def read_locally(self, sql: str, parameters: Parameters) -> Result | None:
         """Run a plain SELECT as :meth:`execute` would, but on a reader. Return None if the host must run it."""
-        if self.session is None or self.state is not Phase.HAS_WRITE_LOCK:
+        if self.state is not TransactionState.HAS_WRITE_LOCK:
             return None
+        assert self.session is not None
         # The host takes local reads for idleness, so they end before it would ask the transaction to yield.
         unseen = min(self.lease.timeouts_for_host().pause / 2 if self._was_awaited else inf, UNSEEN_SECONDS)
         if monotonic() >= self._answered + unseen:
             return None
         statement = Statement(sql, parameters, *self.activity.time_and_seed())
         if (result := self._local_reads.read(statement, self.session.base)) is not None:
-            self.activity.statement, self._read_locally_at = sql, monotonic()
+            self.activity.statement = sql
+            self._read_locally_at = monotonic()
             self._record_read(statement, result)
         return result
 
@@ -411,7 +379,8 @@ class SerializableTransaction(Transaction):
         try:
             (outcome,) = self._repeat(self.session, [statement])
         finally:
-            self.deadline.postpone(seconds := monotonic() - began)
+            seconds = monotonic() - began
+            self.deadline.postpone(seconds)
             self.activity.note_duration(statement.sql, seconds)
         if isinstance(outcome, StatementError):
             raise outcome
@@ -492,6 +461,7 @@ class SerializableTransaction(Transaction):
         if urgency is Urgency.NOW or not (why := self._why_not_repeatable()):
             pins = self._pins(session, locked=self.policy.locks_rows)
             if pins.complete or urgency is Urgency.NOW:
+                self._move_to(TransactionState.YIELDED)
                 self._end_write_lock(session, pins, keeps_rows=self.policy.locks_rows)
                 return
             why = "the ids of its rows cannot be reserved"
@@ -515,7 +485,6 @@ class SerializableTransaction(Transaction):
 
     def _end_write_lock(self, session: WriteSession, pins: Pins, *, keeps_rows: bool) -> None:
         """Report the row locks if the transaction ``keeps_rows``, reserve the ids, and release the write lock."""
-        self._ended_session = session
         try:
             if keeps_rows:
                 with suppress(RowLocked):  # the revalidation waits for that row
@@ -530,7 +499,8 @@ class SerializableTransaction(Transaction):
         """Undo the transaction's writes, and commit ``writes`` on the same base. Return whether that is certain."""
         statements = [Statement(*each, *self.activity.time_and_seed()) for each in writes]
         access = ANY_TABLE if self._own_locks is None else self._locks.access(releases=False)
-        base, deadline = session.base, monotonic() + self._timeout
+        base = session.base
+        deadline = monotonic() + self._timeout
         while True:
             try:
                 session.resume()
@@ -556,7 +526,7 @@ class SerializableTransaction(Transaction):
         self._net[mark:] = [write for write in self._net[mark:] if not write.undone]
 
     def _control(self, sql: str) -> None:
-        if self.session is not None:
+        if self.is_writing:
             self.execute(sql, None, writes=False)
         else:
             self.record(sql, None, None).end(Result())
@@ -570,10 +540,11 @@ class SerializableTransaction(Transaction):
         node may also have lost the lease to another node. The transaction would then have read data that is never
         committed, or that is out of date.
         """
-        if self.state is Phase.YIELDED or (self._own_locks is not None and self._locks.are_granted):
+        if self.state is TransactionState.YIELDED or (self._own_locks is not None and self._locks.are_granted):
             return False  # After yielding, the session's base belongs to the reservation of ids, not to the script.
-        if self.session is None:
+        if self.state is TransactionState.READING:
             return True
+        assert self.session is not None
         try:
             self._node.read_barrier(timeout=self._timeout)
         except HostLost:
@@ -592,7 +563,7 @@ class SerializableTransaction(Transaction):
                 return
 
     def _send_commit(self, session: WriteSession, statements: list[Statement]) -> None:
-        if self.state is Phase.YIELDED:
+        if self.state is TransactionState.YIELDED:
             raise LeaseLost("the transaction has yielded the write lock")
         if self._own_locks is None:
             session.commit(statements, timeout=self._timeout, fences=self._fences)
@@ -614,7 +585,7 @@ class SerializableTransaction(Transaction):
 
     def _survives_interruption(self) -> bool:
         may_be_unchecked = self.reader is not None and self._snapshot_lost is not None
-        return not (self._ended_session or self.seen or may_be_unchecked) and super()._survives_interruption()
+        return not (self.seen or may_be_unchecked) and super()._survives_interruption()
 
 
 def _is_empty(session: WriteSession, select: Statement, deadline: float) -> bool:

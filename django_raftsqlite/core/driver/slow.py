@@ -73,7 +73,8 @@ class WatchedExecutor(Executor):
 
     @contextmanager
     def _watch(self, sql: str, parameters: Any) -> Iterator[_Watched]:
-        watched = self._watched = _Watched(sql, parameters)
+        watched = _Watched(sql, parameters)
+        self._watched = watched
         try:
             with watched.at_work():
                 yield watched

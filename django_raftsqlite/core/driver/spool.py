@@ -37,7 +37,8 @@ class Spool:
         self._batches: deque[bytes | tuple[int, int]] = deque()  # the encoded rows, or their size and offset
         self._file: IO[bytes] | None = None
         self._process = 0
-        self._in_memory = self._in_file = 0
+        self._in_memory = 0
+        self._in_file = 0
 
     def put(self, rows: list[Row]) -> int:
         """Append rows, and return the bytes that they take. Raise OperationalError if the file cannot take them."""

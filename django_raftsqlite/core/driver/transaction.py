@@ -6,12 +6,20 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from math import inf
-from typing import NamedTuple
+from typing import ClassVar, NamedTuple
 
 import apsw
 
 from ..common.interruptions import on_interruption
-from ..exceptions import Error, HostLost, NotSupportedError, TransactionConflict, Unavailable
+from ..exceptions import (
+    Error,
+    HostLost,
+    InternalError,
+    NotSupportedError,
+    ProgrammingError,
+    TransactionConflict,
+    Unavailable,
+)
 from ..node.api import Ended, LeaseLost, LockTimeouts, Node, Urgency, WriteSession
 from ..sqlite.entry import Base, Counts, Fence, NewIds, Parameters, Result, Statement
 from ..sqlite.errors import StatementError
@@ -24,6 +32,7 @@ from .counting import Inserted
 from .errors import from_statement, operational
 from .reading import Answer, Reader, Readers, moment
 from .script import Read
+from .states import ENDED, TransactionState, Transitions
 from .waiting.deadline import Deadline
 from .waiting.lease_client import LeaseClient
 from .waiting.local_reads import LocalReads
@@ -45,8 +54,9 @@ class Savepoint(NamedTuple):
 class Transaction(ABC):
     """One transaction of one Connection, used under the Connection's lock.
 
+    - ``state`` changes only along the class's ``transitions``. While the watcher's thread could yield the write lock,
+      that needs the mutex.
     - ``reader`` holds a snapshot, which ``base`` identifies, until the first write. ``reads`` counts the SELECTs.
-    - ``lost`` is the failure that has rolled the transaction back, which then accepts only ROLLBACK.
     - ``schema_words`` are the words of its changes of the schema, and ``inserted`` is its last statement's new rowid.
     - ``seen`` is the newest state on which it has run, if that may not be committed yet.
     - ``deadline`` ends the waits of the current statement, and the executor restarts it for the next.
@@ -55,6 +65,9 @@ class Transaction(ABC):
     ``implicit`` means that a SAVEPOINT began the transaction, so the RELEASE of that savepoint commits. ``timeouts``
     limits how long it keeps other writers waiting. ``fences`` are the named locks that COMMIT requires.
     """
+
+    transitions: ClassVar[Transitions]
+    _failure: BaseException  # why the transaction is LOST
 
     def __init__(
         self,
@@ -76,6 +89,8 @@ class Transaction(ABC):
         self._restore_temporary: Callable[[], object] | None = None
         self._savepoints: list[Savepoint] = []
         self._local_reads = LocalReads(node.readers)
+        self._depends_on_schema_change = False
+        self.state = TransactionState.READING
         self.deadline = deadline
         self.activity = activity or Activity()
         self.lease = LeaseClient(node, self.activity, deadline, policy, timeouts)
@@ -83,8 +98,7 @@ class Transaction(ABC):
         self.base: Base | None = None
         self.seen: Base | None = None
         self.reads = 0
-        self.lost: BaseException | None = None
-        self.over = self.defer_foreign_keys = self._depends_on_schema_change = False
+        self.defer_foreign_keys = False
         self.schema_words: set[str] = set()
         self.counting = ""  # its own definitions that may read `changes()` or a related function
         self.inserted: Inserted | None = None
@@ -112,9 +126,12 @@ class Transaction(ABC):
         """Whether COMMIT would change the database."""
 
     @property
-    @abstractmethod
     def is_writing(self) -> bool:
-        """Whether the transaction has begun to write or to lock rows, so that others may be waiting for it."""
+        """Whether the transaction has begun to write or to lock rows, so that others may be waiting for it.
+
+        A lost one counts too. The watcher's thread can lose it at any time, and it must not pass for a reader then.
+        """
+        return self.state is not TransactionState.READING
 
     @abstractmethod
     def given_ids(self) -> Mapping[NewIds, object]:
@@ -128,13 +145,30 @@ class Transaction(ABC):
 
         The error is Ended if an operator or a time limit ended the transaction, and TransactionConflict otherwise.
         """
-        if isinstance(self.lost, Ended):
-            raise Ended(str(self.lost)) from self.lost
-        if self.lost is not None:
-            why = str(self.lost) or type(self.lost).__name__
-            raise TransactionConflict(
-                f"this transaction has already been rolled back ({why}); end it with ROLLBACK and retry it as a whole"
-            ) from self.lost
+        if self.state not in ENDED:
+            return
+        if self.state is TransactionState.OVER:
+            raise ProgrammingError(
+                "This transaction was ended in the middle of a statement. A signal handler or finalizer must not use"
+                " the connection: let the handler set a flag, or raise an exception."
+            )
+        failure = self._failure
+        if isinstance(failure, Ended):
+            raise Ended(str(failure)) from failure
+        why = str(failure) or type(failure).__name__
+        raise TransactionConflict(
+            f"this transaction has already been rolled back ({why}); end it with ROLLBACK and retry it as a whole"
+        ) from failure
+
+    def _move_to(self, state: TransactionState) -> None:
+        """Change the state. An unlisted transition raises InternalError, or after the end what :meth:`check` does."""
+        if state is not self.state and state not in self.transitions[self.state]:
+            if self.state in ENDED:
+                self.check()
+            raise InternalError(
+                f"a transaction cannot go from {self.state.name} to {state.name} (please report this bug)"
+            )
+        self.state = state
 
     def note_schema_change(self, sql: str) -> None:
         """Record that a statement has changed the schema."""
@@ -145,9 +179,12 @@ class Transaction(ABC):
     def hand_over(self, successor: Transaction) -> Transaction:
         """Let a transaction of another class take the place of this one, which has not begun to write. Return it."""
         self.close_snapshot()
-        successor._implicit, successor._fences, successor.at_end = self._implicit, self._fences, self.at_end
+        successor._implicit = self._implicit
+        successor._fences = self._fences
+        successor.at_end = self.at_end
         successor._restore_temporary = self._restore_temporary
-        successor.reads, successor.defer_foreign_keys = self.reads, self.defer_foreign_keys
+        successor.reads = self.reads
+        successor.defer_foreign_keys = self.defer_foreign_keys
         for savepoint in self._savepoints:
             successor.savepoint(savepoint.name)
         self.successor = successor
@@ -184,7 +221,7 @@ class Transaction(ABC):
         if (reader := self.reader) is None:
             return
         has_written = reader.connection.txn_state() == apsw.SQLITE_TXN_WRITE
-        if has_written and not (undo or self.over or self._restore_temporary):
+        if has_written and not (undo or self.state is TransactionState.OVER or self._restore_temporary):
             self._readers.drain()
             self._restore_temporary = reader.commit_revocably()
         self.reader = None
@@ -252,7 +289,7 @@ class Transaction(ABC):
                 self._mutex.release()
 
     def _active_session(self) -> WriteSession | None:
-        return None if self.over or self.lost is not None else self.session
+        return self.session if self.state in {TransactionState.HAS_WRITE_LOCK, TransactionState.UNDER_LEASE} else None
 
     @abstractmethod
     def _yield_lock(self, session: WriteSession, urgency: Urgency) -> None:
@@ -310,7 +347,7 @@ class Transaction(ABC):
         try:
             yield
         except Exception as error:
-            if self.lost is None and not self.over:
+            if self.state not in ENDED:
                 self._lose(error)
             raise
 
@@ -365,24 +402,31 @@ class Transaction(ABC):
 
         The statement may or may not have run and been recorded. COMMIT could then send other writes than were seen.
         """
-        if not self.over and (self.lost is not None or not self._survives_interruption()):
-            self._lose(interruption if self.lost is None else self.lost)
+        if self.state is TransactionState.LOST:
+            self._leave(undo=True)
+        elif self.state is not TransactionState.OVER and not self._survives_interruption():
+            self._lose(interruption)
 
     def _survives_interruption(self) -> bool:
-        return not self.is_writing and (self.reader is None or self.base is not None)
+        return self.state is TransactionState.READING and (self.reader is None or self.base is not None)
 
     def _lose(self, error: BaseException) -> None:
+        """Roll back after a failure. A transaction that a signal handler has ended meanwhile stays OVER."""
         self._note_conflict(error)
-        self.lost = error
+        with self._mutex:
+            self._failure = error
+            if self.state is not TransactionState.OVER:
+                self._move_to(TransactionState.LOST)
         self._leave(undo=True)
 
     def _note_conflict(self, error: BaseException) -> None:
-        if isinstance(error, TransactionConflict) and self.lost is None:
+        if isinstance(error, TransactionConflict) and self.state is not TransactionState.LOST:
             self._node.note("conflicts")
 
     def _end(self, *, undo: bool = False) -> None:
         on_interruption(self.rollback)
-        self.over = True
+        with self._mutex:
+            self._move_to(TransactionState.OVER)
         try:
             self._leave(undo=undo)
             restore, self._restore_temporary = self._restore_temporary, None
@@ -395,7 +439,7 @@ class Transaction(ABC):
         self.activity.warn_if_others_waited(self._node)
 
     def _leave(self, *, undo: bool) -> None:
-        """Give up all that others may wait for. This may be repeated."""
+        """Give up all that others may wait for. This may be repeated, and works in any state."""
         self._node.watcher.forget(self.activity.id)
         try:
             if self.session is not None:

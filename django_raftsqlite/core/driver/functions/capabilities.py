@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import weakref
+from collections.abc import Mapping
 from typing import Final
 
 from ...common.clock import monotonic
@@ -40,13 +41,22 @@ def refuse_if_members_differ(node: Node, names: frozenset[str], timeout: float, 
         return
     status = node.status() if until is not None else _status_when_connected(node, timeout)
     unlike = status.get("unlike") or {}
-    if STEMMER in names and (STEMMER in unlike or status["stemmer"] != stemmer_version()):
+    if STEMMER in names:
+        _refuse_other_stemmer(status, unlike)
+    _valid_until[node] = monotonic() + (_VALID_SECONDS if not unlike and _all_connected(status) else 0.0)
+    _refuse_unlike_functions(names, unlike, in_schema=in_schema)
+
+
+def _refuse_other_stemmer(status: NodeStatus, unlike: Mapping[str, str]) -> None:
+    if STEMMER in unlike or status["stemmer"] != stemmer_version():
         raise NotSupportedError(
             f"The node {unlike.get(STEMMER) or 'on this machine'} lacks this process's stemmer (snowballstemmer: "
             f"{stemmer_version()}), so no write can use full-text search: install the same version everywhere, with "
             'pip install "snowballstemmer>=2.2,<3", and restart the site.'
         )
-    _valid_until[node] = monotonic() + (_VALID_SECONDS if not unlike and _all_connected(status) else 0.0)
+
+
+def _refuse_unlike_functions(names: frozenset[str], unlike: Mapping[str, str], *, in_schema: bool) -> None:
     for name in sorted(names & unlike.keys()):
         label = "'localtime'" if name == LOCAL_TIME else f"{name}()"
         where = " (the schema uses it for this write)" if in_schema else ""

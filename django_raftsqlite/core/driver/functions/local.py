@@ -55,7 +55,8 @@ class Functions:
         self._local: Names = frozenset()
         self._impure: Names = frozenset()
         self._shared: Names = frozenset()  # The names that a reader had before the first local name was added.
-        self._loading = self._readers_load = False
+        self._loading = False
+        self._readers_load = False
         self._uses: tuple[object, SchemaUses] | None = None
 
     def is_projects(self, name: str) -> bool:
@@ -218,7 +219,8 @@ class Functions:
         unwritable = self._registry.unwritable
         if not (self._local or unwritable) or traits(sql).verb == "DROP":
             return
-        text, writing = scan(sql), self._schema_uses().writing
+        text = scan(sql)
+        writing = self._schema_uses().writing
         if used := _first(self._local, text, writing):
             raise NotSupportedError(
                 f"{used} is registered on this connection only; a write may use only functions, collations and"

@@ -60,7 +60,8 @@ class RowLocked(Exception):
 
     def __init__(self, locks: Sequence[RowLock], by: str) -> None:
         super().__init__(f"a row is locked by {by}")
-        self.locks, self.by = locks, by
+        self.locks = locks
+        self.by = by
 
     def as_timeout(self) -> LeaseTimeout:
         """Return the error for a statement that does not wait."""
@@ -104,9 +105,13 @@ class RowLocks:
         self._reduced: list[RowLock] = []  # for the next request
         self._rows: Counter[str] = Counter()
         self._next_ids: dict[str, int] = {}
-        self._term = self._granted_at = 0  # of the last grant
-        self._reporting = self._reported = 0  # the terms of the last report that has begun, and has ended
-        self._has_asked = self._is_renewed = self._is_committing = False
+        self._term = 0  # of the last grant
+        self._granted_at = 0  # the log index of that grant
+        self._reporting = 0  # the term of the last report that has begun
+        self._reported = 0  # the term of the last report that has ended
+        self._has_asked = False
+        self._is_renewed = False
+        self._is_committing = False
         self._lease = b""
         self._listed = _FREE
         self._others: set[_Key] = set()
@@ -128,7 +133,8 @@ class RowLocks:
 
     def missing(self, locks: Iterable[RowLock]) -> list[RowLock]:
         """Return those locks that are not held. Above the limit of rows, their table is locked instead."""
-        held, found = self._held, _not_covered(dict.fromkeys(locks), self._held)
+        held = self._held
+        found = _not_covered(dict.fromkeys(locks), self._held)
         if len(held) + len(found) <= lock_modes.MAX_ROWS:
             return found
         rows = self._rows + Counter(lock.table for lock in found if _is_row(lock.mode) and lock[:2] not in held)
@@ -153,10 +159,13 @@ class RowLocks:
         If the floor is above a given ``applied``, some may be missing, since the statement must run again.
         Raises RowLocked, LeaseTimeout, TransactionConflict, Ended, Unavailable and HostLost.
         """
-        asked = wanted = self.missing(locks)
+        wanted = self.missing(locks)
+        asked = wanted
         if self._lease:
-            asked, action = list(filter(self.may_be_held, wanted)) if self._others else [], Action.NOWAIT
-        answer, floor = _FREE, 0
+            asked = list(filter(self.may_be_held, wanted)) if self._others else []
+            action = Action.NOWAIT
+        answer = _FREE
+        floor = 0
         for piece, is_last in _pieces(asked) if asked or ids else ():
             answer = self._call(action, piece, on_wait, ids=ids if is_last else (), applied=applied)
             if answer.reply is Reply.LOCKED:
@@ -182,7 +191,8 @@ class RowLocks:
         floor = 0
         for piece, _ in _pieces(groups):
             if left := limit - obstacles.count(None):
-                locks, sizes = [lock for group in piece for lock in group], [*map(len, piece)]
+                locks = [lock for group in piece for lock in group]
+                sizes = [*map(len, piece)]
                 answer = self._call(Action.SKIP, locks, groups=sizes, limit=left, applied=applied)
                 obstacles += (obstacle for _, obstacle in _examined(locks, sizes, left, answer))
                 floor = max(floor, answer.floor)
@@ -190,7 +200,9 @@ class RowLocks:
 
     def acquire_parents(self, parents: Sequence[RowLock]) -> None:
         """Take the shared locks of a COMMIT. It holds none while it waits, since others lock them in any order."""
-        mark, waits = self.begin_statement(), PARENT_WAITS if len(parents := self.missing(parents)) > 1 else 0
+        mark = self.begin_statement()
+        parents = self.missing(parents)
+        waits = PARENT_WAITS if len(parents) > 1 else 0
         with suppress(LeaseTimeout):  # a wait for the write lease goes on below
             for _ in range(waits):
                 obstacles, _ = self.acquire_free([[each] for each in parents], len(parents), NEWEST)
@@ -210,7 +222,8 @@ class RowLocks:
     def _hold(self, locks: Iterable[RowLock]) -> list[_Key]:
         keys = []
         for table, number, mode in locks:
-            before = self._held.get(key := (table, number), 0)
+            key = table, number
+            before = self._held.get(key, 0)
             if mode != PROBE:
                 self._journal.append((key, before))
                 self._held[key] = before | mode
@@ -239,7 +252,8 @@ class RowLocks:
 
         What the lock manager has granted stays, and counts as taken by the current statement.
         """
-        undone, marks = self._undo(mark), []
+        undone = self._undo(mark)
+        marks = []
         for locks in statements:
             marks.append(self.begin_statement())
             self._unreported += self._hold(self.missing(locks))
@@ -249,7 +263,8 @@ class RowLocks:
 
     def _undo(self, mark: int, kept: Container[_Key] = ()) -> dict[_Key, None]:
         """Return to the modes that were held at ``mark``, except for the ``kept`` keys. Return the other keys."""
-        changes, undone = self._journal[mark:], dict[_Key, None]()
+        changes = self._journal[mark:]
+        undone = dict[_Key, None]()
         self._journal[mark:] = [change for change in changes if change[0] in kept]
         for key, mode in reversed(changes):
             if key not in kept and key in self._held:
@@ -276,7 +291,9 @@ class RowLocks:
 
     def begin_lease(self, session: WriteSession, *, is_new: bool) -> None:
         """Learn which rows the others have, for a session that has just begun. A failure ends the session."""
-        self._lease, self.flushed_floor, self._listed = session.claim, 0, _FREE
+        self._lease = session.claim
+        self.flushed_floor = 0
+        self._listed = _FREE
         try:
             if session.meets_locks or self._granted:
                 self._listed = self._call(Action.LIST, (), is_new=is_new)
@@ -322,7 +339,10 @@ class RowLocks:
 
     def end_lease(self) -> None:
         """Note that the session has ended."""
-        self._lease, self._listed, self._others, self.contended = b"", _FREE, set(), ()
+        self._others = set()
+        self._lease = b""
+        self._listed = _FREE
+        self.contended = ()
 
     # ---- COMMIT
 
@@ -361,10 +381,12 @@ class RowLocks:
             self._start_renewals()
         if locks and len(self._reduced) > MAX_LOCKS:
             self.send_reductions()  # a later one would take a lock away that this request gets
-        reduced, self._reduced = self._reduced[:MAX_LOCKS], self._reduced[MAX_LOCKS:]
+        reduced = self._reduced[:MAX_LOCKS]
+        self._reduced = self._reduced[MAX_LOCKS:]
         fields |= {"number": next(self._numbers), "term": self._term if self._granted else 0, "lease": self._lease}
         fields.setdefault("is_new", not self._held and action is not Action.WAIT_WITH_BACKOFF)
-        call, began = LockCall(self.describe(), action, locks, reduced, **fields), monotonic()
+        call = LockCall(self.describe(), action, locks, reduced, **fields)
+        began = monotonic()
         try:
             for answer in self._answers(call, on_wait):
                 if answer.reply is Reply.UNKNOWN:
@@ -387,20 +409,24 @@ class RowLocks:
 
     def _answers(self, call: LockCall, on_wait: Callable[[], object] | None) -> Iterator[LockAnswer]:
         """Send a request again and again. Wait while the lock manager says so, and yield its other answers."""
-        deadline, limits, deferred_until = self._deadline, self._deadline.limits, inf
+        deadline = self._deadline
+        limits = self._deadline.limits
+        deferred_until = inf
         patience = SHORT_WAIT_SECONDS if on_wait else min(CALL_SECONDS, limits.cluster)
 
         def ask(seconds: float) -> LockAnswer:
             return self._node.lock_rows(call, patience, timeout=max(seconds, RETRY_SECONDS))
 
         while True:
-            lease_ends, rows_end = deadline.for_write_lock(), deadline.for_rows()
+            lease_ends = deadline.for_write_lock()
+            rows_end = deadline.for_rows()
             if call.action in {Action.NOWAIT, Action.SKIP} and not self._unreported:
                 lease_ends = monotonic() + limits.cluster
             answer = wait_for_write_lock(ask, limits, lease_ends)
             if self._loses_only_its_place(answer):
                 self._node.renewals.forget(self.name)
-                self.name, self._is_renewed = _owner_name(self.name), False
+                self.name = _owner_name(self.name)
+                self._is_renewed = False
                 self._start_renewals()
                 call = call._replace(owner=self.describe())
                 continue
@@ -442,7 +468,9 @@ class RowLocks:
             for table, key, mode in locks:
                 if mode != PROBE:
                     self._granted[table, key] = self._granted.get((table, key), 0) | mode
-            self._term, self._granted_at, self._is_committing = answer.term, answer.last_index, False
+            self._term = answer.term
+            self._granted_at = answer.last_index
+            self._is_committing = False
             return True
 
     # ---- the thread that renews the locks
@@ -505,9 +533,11 @@ def _examined(
     locks: Sequence[RowLock], sizes: Sequence[int], limit: int, answer: LockAnswer
 ) -> Iterator[tuple[Sequence[RowLock], RowLock | None]]:
     """Yield each group that the lock manager has examined for SKIP, with its obstacle."""
-    obstacles, start = {lock[:2]: lock for lock in answer.locks}, 0
+    obstacles = {lock[:2]: lock for lock in answer.locks}
+    start = 0
     for size in sizes[: limit + len(answer.locks)]:
-        group, start = locks[start : start + size], start + size
+        group = locks[start : start + size]
+        start += size
         found = (obstacles.get(lock[:2]) or obstacles.get((lock.table, WHOLE)) for lock in group)
         yield group, next(filter(None, found), None)
 

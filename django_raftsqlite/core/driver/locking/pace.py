@@ -80,23 +80,29 @@ class JobPace:
 
     def paused(self, seconds: float, *, is_busy: bool) -> None:
         """Record how long it took to yield."""
-        self._pause, self._awaited_since = min(seconds, _COUNTED_PAUSE_SECONDS), inf
-        self._was_busy, self._overhead = is_busy or self._cost > WAIT_SECONDS, 0.0
+        self._pause = min(seconds, _COUNTED_PAUSE_SECONDS)
+        self._awaited_since = inf
+        self._was_busy = is_busy or self._cost > WAIT_SECONDS
+        self._overhead = 0.0
 
     def replayed_under_lease(self, seconds: float) -> None:
         """Record how long it took to replay the write set on the speculative connection."""
         if self._pause is not None:
-            self._cost, self._pause, self._works_since = self._pause + seconds, None, monotonic()
+            self._cost = self._pause + seconds
+            self._pause = None
+            self._works_since = monotonic()
 
     def let_writers_finish(self, node: Node) -> None:
         """Wait while others go on writing, for at most as long as a return takes.
 
         A request often writes several times, and would otherwise wait for the transaction before each write.
         """
-        ends, index = monotonic() + self._cost, 0
+        ends = monotonic() + self._cost
+        index = 0
         with suppress(Unavailable, HostLost):
             while monotonic() + QUIET_SECONDS < ends:
-                before, index = index, node.wait_for_entry(index, timeout=QUIET_SECONDS)
+                before = index
+                index = node.wait_for_entry(before, timeout=QUIET_SECONDS)
                 if index == before:
                     return
 

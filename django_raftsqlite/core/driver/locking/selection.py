@@ -59,7 +59,8 @@ class Selection:
         return self._may_be_more and (self._wanted is None or count < self._wanted)
 
     def _recheck(self, execute: Execute) -> Result:
-        conditions, start = [], 0
+        conditions = []
+        start = 0
         for alias, columns in self._columns.items():
             if not start or not _follows(self._select.sources, alias, columns):
                 keys = dict.fromkeys(key[start : start + len(columns)] for key in self._candidates)
@@ -73,7 +74,8 @@ class Selection:
         if result.access_set is None or result.access_set.found is None:  # it locks whole tables
             return execute(self._statement)
         self._columns, keys = result.access_set.found
-        self._candidates, self._may_be_more = [*kept, *keys], len(keys) == limit
+        self._candidates = [*kept, *keys]
+        self._may_be_more = len(keys) == limit
         self._spare *= SPARE_ROWS if self.skips else 2  # so the searches end, however many rows arrive
         return result if self._select.has_slice or set(kept) <= set(keys) else self._recheck(execute)
 
@@ -93,12 +95,14 @@ class Selection:
             )
         except LeaseTimeout:  # while another transaction keeps the write lease, all rows count as locked
             locks.confirm()
-            obstacles, floor = [], 0
+            obstacles = []
+            floor = 0
         has_skipped = False
         for group, named, obstacle in zip(groups, names, obstacles, strict=False):
             if obstacle is not None and obstacle.key != WHOLE:
                 alias, key = named[group.index(obstacle)]
-                self._locked.setdefault(alias, {})[key], has_skipped = None, True
+                self._locked.setdefault(alias, {})[key] = None
+                has_skipped = True
         free = [place for place, obstacle in enumerate(obstacles) if obstacle is None]
         if has_skipped and (self._select.has_slice or self._lacks_rows(len(free))):
             self._candidates = [_keys(result)[place] for place in free]
@@ -129,11 +133,14 @@ def _lock_places(columns: Mapping[str, Sequence[str]], keys: Sequence[Row]) -> I
     """Yield the places of each row's locks in an access set."""
     start = 0
     for key in keys:
-        yield range(start, start := start + len(split_key(columns, key)))
+        end = start + len(split_key(columns, key))
+        yield range(start, end)
+        start = end
 
 
 def _follows(sources: str, alias: str, key: Sequence[str]) -> bool:
     """Return whether a table is joined by its primary key, or optionally. Its row then follows from the others."""
-    name, column = re.escape(alias), re.escape(key[0].strip('"'))
+    name = re.escape(alias)
+    column = re.escape(key[0].strip('"'))
     joined = rf"= {name}\.{column}\b|\bLEFT (OUTER )?JOIN (\S+ (AS )?)?{name} ON\b"
     return re.search(joined, sources.replace('"', ""), re.IGNORECASE) is not None

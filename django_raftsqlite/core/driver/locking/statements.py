@@ -62,10 +62,12 @@ class LockingStatement:
     outcome: Result | StatementError
 
     def __init__(self, statement: Statement, locks: RowLocks, *, nowait: bool = False, frees: bool = True) -> None:
-        self.statement = self._original = statement
+        self.statement = statement
+        self._original = statement
         self.needed: Sequence[RowLock] = ()
         self.ids: Ids | None = None
-        self.term = self.runs = 0
+        self.term = 0
+        self.runs = 0
         self.free_seconds = 0.0  # of the last run, by which the statement's deadline is postponed
         self._key = _only_key(statement.sql) if len(statement.sql) <= MAX_CACHED_LENGTH else None
         self.is_current = False
@@ -139,14 +141,16 @@ class LockingStatement:
 
     def provisional_ids(self) -> NewIds | None:
         """Return the ids that the last run took from a counter, unless the lock manager has given them."""
-        used, given = self.outcome.new_ids if isinstance(self.outcome, Result) else None, self.ids
+        used = self.outcome.new_ids if isinstance(self.outcome, Result) else None
+        given = self.ids
         if used is None or not used.reservable or not any(_is_among(lock, used) for lock in self.needed):
             return None
         return None if given and given.first <= used.first and used.last < given.first + given.size else used
 
     def lock(self, applied: int, on_wait: Callable[[], object] | None = None) -> bool:
         """Take the locks of a run that saw the log up to ``applied``. Return False if it must be repeated."""
-        outcome, found = self.outcome, self.outcome.access_set and self.outcome.access_set.found
+        outcome = self.outcome
+        found = self.outcome.access_set and self.outcome.access_set.found
         if self._selection is not None:
             if self._selection.skips and found and isinstance(outcome, Result):
                 is_final = self._selection.lock_free_rows(outcome, self._locks, applied)
@@ -159,10 +163,15 @@ class LockingStatement:
         try:
             return not self.needed or self.wait_for(self.needed, applied, on_wait) <= applied
         except RowLocked as blocked:
-            if used := self.provisional_ids():  # others may get these ids during the wait
-                kept = (lock for lock in blocked.locks if not _is_among(lock, used) or self._locks.may_be_held(lock))
-                blocked.locks = [lock._replace(mode=PROBE) if _is_among(lock, used) else lock for lock in kept]
+            blocked.locks = self._without_provisional_ids(blocked.locks)
             raise
+
+    def _without_provisional_ids(self, locks: Sequence[RowLock]) -> Sequence[RowLock]:
+        """Return the locks to wait for. Others may get provisional ids meanwhile, so those are only probed."""
+        if not (used := self.provisional_ids()):
+            return locks
+        kept = (lock for lock in locks if not _is_among(lock, used) or self._locks.may_be_held(lock))
+        return [lock._replace(mode=PROBE) if _is_among(lock, used) else lock for lock in kept]
 
     def _changes_scope(self, start: Found, found: Found | None) -> bool:
         """Restrict a write whose rerun may have met new rows. Let it start over if a row that it picked is gone."""
@@ -172,7 +181,8 @@ class LockingStatement:
                 self.statement = self.statement._replace(sql=sql)
                 return True
         elif self._picks and found is not None and len(found.keys) < len(start.keys):
-            self.statement, self._start = self._original, None
+            self.statement = self._original
+            self._start = None
             return True
         return False
 
@@ -188,7 +198,8 @@ class LockingStatement:
         locks = [lock for lock in self.needed if not _is_among(lock, used)]
         self._free_unmatched(locks)
         answer = self._locks.acquire(locks, self._action, [wanted], on_wait, applied)
-        self.ids, self.term = wanted._replace(first=answer.first_id) if answer.first_id else None, answer.term
+        self.ids = wanted._replace(first=answer.first_id) if answer.first_id else None
+        self.term = answer.term
         self.needed = [lock for lock in self.needed if lock.mode != PROBE]
         return answer.floor <= applied
 
@@ -215,7 +226,8 @@ class LockingStatement:
 @lru_cache(maxsize=512)
 def _only_key(sql: str) -> str | None:
     """Return the one column by which a statement finds its row, "" for a plain INSERT, and otherwise None."""
-    found = _BY_KEY.fullmatch(bare := _LOCKING_END.sub("", sql))
+    bare = _LOCKING_END.sub("", sql)
+    found = _BY_KEY.fullmatch(bare)
     if found is None or _READS_MORE.search(found[1] or found[2] or found[3] or "") or (found[3] and bare == sql):
         return None
     return found[4] or ""

@@ -104,7 +104,8 @@ class WriteSet:
         self.savepoints = savepoints
         self.given_ids: dict[NewIds, object] = {}
         self.base: Base | None = None
-        self.size = self.unmerged = 0
+        self.size = 0
+        self.unmerged = 0
         self.may_violate_foreign_keys = False
         self._tables: dict[str, tuple[int, TableKeys]] = {}  # with the hash of each one's definition
         self._highest_ids: dict[str, int] = {}
@@ -191,9 +192,12 @@ class WriteSet:
     def adopt_renewed(self) -> list[Write]:
         """Give the large statements their renewed access sets. Return the writes from the first of them on."""
         first = next((place for place, write in enumerate(self.writes) if write.renewed), len(self.writes))
-        for write in (writes := self.truncate(first)):
+        writes = self.truncate(first)
+        for write in writes:
             if write.renewed is not None:
-                write.access_set, write.ran, write.renewed = write.renewed, write.statement, None
+                write.access_set = write.renewed
+                write.ran = write.statement
+                write.renewed = None
             self.add(write)
         return writes
 
@@ -208,7 +212,8 @@ class WriteSet:
                 neighbours = list(group)
                 writes += [_joined(neighbours)] if can_merge else neighbours
             moved.append(len(writes))
-        self.writes, self.unmerged = writes, 0
+        self.writes = writes
+        self.unmerged = 0
         self.savepoints[:] = [each._replace(mark=mark) for each, mark in zip(self.savepoints, moved, strict=False)]
 
     def marks(self) -> list[int]:
@@ -264,12 +269,14 @@ class WriteSet:
                     after.setdefault(table, {})[_row_of(self._tables[table][1], key)] = left
         tables = []
         for table, hashes in before.items():
-            (definition, keys), written = self._tables[table], after.get(table, {})
+            definition, keys = self._tables[table]
+            written = after.get(table, {})
             # Apply finds one row for all spellings of a key, so each row is named once.
             rows = {_row_of(keys, key): (key, hashed) for key, hashed in reversed(hashes.items())}
             is_comparable = keys.identity.is_exact and not self.dependent
             left = reduce(xor, (written.get(row, rows[row][1]) for row in rows)) if is_comparable else None
-            named, hashed = [key for key, _ in rows.values()], reduce(xor, (each for _, each in rows.values()))
+            named = [key for key, _ in rows.values()]
+            hashed = reduce(xor, (each for _, each in rows.values()))
             tables.append(CheckedRows(table, definition, keys.select_by_key, named, hashed, left))
         return Preconditions(owner, *self._first, tables)
 

@@ -76,6 +76,15 @@ class ViewRunner:
             return False
         view.content = None
         view.mark()
+        if not self._run_until_ids_are_granted(view, run):
+            return False
+        self._note_ids(run)
+        self._writing.write_set.may_violate_foreign_keys |= view.violates_foreign_keys
+        view.content = self._content
+        return True
+
+    def _run_until_ids_are_granted(self, view: View, run: LockingStatement) -> bool:
+        """Repeat a write until its automatic ids are the lock manager's. Return False if it needs a newer view."""
         while True:
             if run.ids is not None:
                 view.continue_ids_from(*run.ids[:2])
@@ -84,26 +93,28 @@ class ViewRunner:
             if isinstance(run.outcome, StatementError):
                 if view.in_transaction:
                     view.undo()
-                break
+                return True
             used = run.provisional_ids()
             is_automatic = used is not None and has_automatic_ids(run.statement, used)
             if run.access_set is None or run.access_set.unrepeatable or is_automatic is None:
                 raise NeedsLease
             if used is None or not is_automatic:
-                break
+                return True
             if not self._lock_with_ids(view, run, used):
                 return False
             if run.provisional_ids() is None:
-                break
+                return True
             view.undo()
+
+    def _note_ids(self, run: LockingStatement) -> None:
+        """Record the ids of a write's new rows, and whether the lock manager has given them."""
+        if not isinstance(run.outcome, Result):
+            return
         write_set = self._writing.write_set
-        if run.ids is not None and isinstance(run.outcome, Result) and run.outcome.new_ids is not None:
+        if run.ids is not None and run.outcome.new_ids is not None:
             write_set.given_ids[run.outcome.new_ids] = run.term, self._writing.activity.lineage
-        elif isinstance(run.outcome, Result):
+        else:
             write_set.note_own_ids(run.statement, run.outcome)
-        write_set.may_violate_foreign_keys |= view.violates_foreign_keys
-        view.content = self._content
-        return True
 
     def _lock_with_ids(self, view: View, run: LockingStatement, ids: NewIds) -> bool:
         return run.lock_with_ids(ids, view.committed.applied, self._make_room) and self._view is not None
@@ -119,7 +130,8 @@ class ViewRunner:
         """Lend a view of the newest state with the write set."""
         node, activity, _, lease, write_set, _, pace = self._writing
         try:
-            view = self._view = node.views.borrow(activity, self._content, lease.pragmas)
+            view = node.views.borrow(activity, self._content, lease.pragmas)
+            self._view = view
             if view.content is not self._content:
                 self._writing.note_state(view.committed)
                 if write_set.writes:

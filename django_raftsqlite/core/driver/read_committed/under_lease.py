@@ -56,7 +56,8 @@ class LeaseRunner:
         if activity.is_job:
             lease.idle_longer(inf)
         began = monotonic()
-        self._session = lease.session = lease.wait(deadline.for_write_lock(), request)
+        self._session = lease.wait(deadline.for_write_lock(), request)
+        lease.session = self._session
         activity.waited += monotonic() - began
 
     def run(self, run: LockingStatement, *, writes: bool) -> Write | None:
@@ -66,13 +67,15 @@ class LeaseRunner:
         """
         _, _, deadline, _, write_set, locks, pace = self._writing
         self._replay()
-        began, self._stage = monotonic(), Stage.STALE if writes else Stage.REPLAYED
+        began = monotonic()
+        self._stage = Stage.STALE if writes else Stage.REPLAYED
         run.run(partial(dry_run, self._session, locks.contended))
         deadline.postpone(run.free_seconds)
         run.check_outcome(in_transaction=self._session.in_transaction)
         if not run.lock(self.applied):
             return None
-        self._stage, write = Stage.REPLAYED, run.as_write(changes_rows=writes)
+        write = run.as_write(changes_rows=writes)
+        self._stage = Stage.REPLAYED
         if isinstance(result := run.outcome, Result):
             pace.answered(awaited=result.awaited)
             if write.access_set.escalated:
@@ -82,22 +85,24 @@ class LeaseRunner:
         return write
 
     def control(self, sql: str) -> None:
-        """Run a savepoint's statement, unless the next replay opens the savepoints anyway."""
+        """Run a savepoint's statement, unless the next replay opens the savepoints anyway.
+
+        Raises the errors that :meth:`recover` takes.
+        """
         if self._stage is Stage.REPLAYED:
-            try:
-                self._session.execute(Statement(sql, None, 0, 0))
-            except (Moved, LeaseLost, HostLost) as cause:
-                self.recover(cause)
+            self._session.execute(Statement(sql, None, 0, 0))
 
     def _replay(self, *, all_rows: bool = False) -> None:
         """Give the speculative connection the write set and the savepoints, unless it has them."""
         _, _, deadline, _, write_set, locks, pace = self._writing
         if self._stage is Stage.REPLAYED and not all_rows:
             return
-        session, stage, self._stage = self._session, self._stage, Stage.STALE
+        session = self._session
+        stage, self._stage = self._stage, Stage.STALE
         if stage is not Stage.NOTHING:
             session.resume()
-        began, is_same = monotonic(), session.base == write_set.base
+        began = monotonic()
+        is_same = session.base == write_set.base
         if self._has_run and not is_same:
             raise LeaseLost("another transaction was committed first")
         with self._committed_state() as committed:
@@ -110,8 +115,10 @@ class LeaseRunner:
             if level:
                 session.execute(write_set.savepoints[level - 1].statement)
             write_set.replay(execute, write_set.writes[start:end], is_same_state=is_same, renews=all_rows)
-        self._stage, self._has_run = Stage.REPLAYED, True
-        self.applied, write_set.base = committed.applied, session.base
+        self._stage = Stage.REPLAYED
+        self._has_run = True
+        self.applied = committed.applied
+        write_set.base = session.base
         pace.replayed_under_lease(monotonic() - began)
         deadline.postpone(monotonic() - began)
 
@@ -127,23 +134,18 @@ class LeaseRunner:
             raise not_in_time(cause) from cause
         self._writing.node.note("rebases")
         self._stage = Stage.STALE
-        if not isinstance(cause, Moved):
-            self.close()
 
     def record_all_rows(self) -> None:
-        """Run the large statements again, so that they lock their rows instead of their tables."""
-        _, _, _, lease, write_set, locks, _ = self._writing
-        if lease.session is None or not write_set.has_escalated:
-            return
-        try:
-            self._replay(all_rows=True)
-        except (Moved, LeaseLost, HostLost) as cause:
-            self.recover(cause)
-        else:
-            writes = write_set.adopt_renewed()
-            marks = locks.retake(writes[0].lock_mark, (write.access_set.locks for write in writes))
-            for write, mark in zip(writes, marks, strict=True):
-                write.lock_mark = mark
+        """Run the large statements again, so that they lock their rows instead of their tables.
+
+        Raises the errors that :meth:`recover` takes.
+        """
+        _, _, _, _, write_set, locks, _ = self._writing
+        self._replay(all_rows=True)
+        writes = write_set.adopt_renewed()
+        marks = locks.retake(writes[0].lock_mark, (write.access_set.locks for write in writes))
+        for write, mark in zip(writes, marks, strict=True):
+            write.lock_mark = mark
 
     def release(self, *, knows_tables: bool) -> None:
         """Report the locks, and then let other writers pass."""
@@ -161,7 +163,8 @@ class LeaseRunner:
 
         The committed state ``knows_tables`` unless the transaction has changed the schema.
         """
-        write_set, locks = self._writing.write_set, self._writing.locks
+        write_set = self._writing.write_set
+        locks = self._writing.locks
         if not self._has_run:
             return
         try:

@@ -61,7 +61,8 @@ class Deadline:
 
     def restart(self) -> None:
         """Begin the next statement."""
-        self._ends = self._rows_end = None
+        self._ends = None
+        self._rows_end = None
 
     def postpone(self, seconds: float) -> None:
         """Leave out some seconds in which the statement did not wait, but worked."""

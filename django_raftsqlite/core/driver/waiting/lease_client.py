@@ -56,7 +56,9 @@ class LeaseClient:
         self, on_idle: Callable[[], object], timeout: float, *, since: float = inf, nowait: bool = False
     ) -> WriteSession:
         """Return a new session. The watcher calls ``on_idle`` whenever that keeps other writers waiting."""
-        watcher, deadline, policy = self._node.watcher, monotonic() + timeout, self.policy
+        watcher = self._node.watcher
+        deadline = monotonic() + timeout
+        policy = self.policy
         watcher.watch(self._activity.id, on_idle, at_once=self.yields_soon)
         author = self._activity.author()._replace(
             watcher=watcher.id,
@@ -98,7 +100,8 @@ class LeaseClient:
     def follow(self, policy: Policy, timeouts: LockTimeouts) -> None:
         """Change the policy and the time limits, and tell the host."""
         if (policy, timeouts) != (self.policy, self.timeouts):
-            self.policy, self.timeouts = policy, timeouts
+            self.policy = policy
+            self.timeouts = timeouts
             if self.session is not None:
                 with suppress(LeaseLost, HostLost):  # the next statement begins another session, with these limits
                     self.session.allow(self.timeouts_for_host())

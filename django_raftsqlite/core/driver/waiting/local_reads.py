@@ -71,7 +71,8 @@ class LocalReads:
         if (select := self.candidate(statement.sql)) is None or monotonic() < select.on_host_until:
             return None
         try:
-            reader, is_clean = self._pool.acquire(), False
+            reader = self._pool.acquire()
+            is_clean = False
             try:
                 result = self._read_on(reader, statement, base) if self._suits(reader, select, base) else None
                 is_clean = True

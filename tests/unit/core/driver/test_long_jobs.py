@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 
 from django_raftsqlite.core.driver.locking import pace, write_set
-from django_raftsqlite.core.driver.read_committed.transaction import TransactionState
+from django_raftsqlite.core.driver.states import TransactionState
 from django_raftsqlite.core.driver.waiting import warning
 from django_raftsqlite.core.exceptions import IntegrityError, TransactionConflict
 from django_raftsqlite.core.node.api import Urgency

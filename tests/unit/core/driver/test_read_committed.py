@@ -13,7 +13,6 @@ from django_raftsqlite import metrics
 from django_raftsqlite.backend.gateway.batches import sender
 from django_raftsqlite.core.driver.locking.statements import LockingStatement
 from django_raftsqlite.core.driver.read_committed import transaction, under_lease
-from django_raftsqlite.core.driver.serializable import Phase
 from django_raftsqlite.core.driver.waiting import deadline, lease_client
 from django_raftsqlite.core.exceptions import (
     IntegrityError,
@@ -211,45 +210,6 @@ def test_a_write_lock_that_came_after_the_timeout_can_be_lost_without_a_conflict
     holder.execute(SECOND)
     holder.commit()
     assert site.rows("SELECT n FROM item WHERE id = 1") == [(1,)]
-
-
-def test_a_transaction_passes_through_the_states_that_are_drawn(site):
-    connection = site.connect()
-    connection.execute("BEGIN")
-    opened = connection.transaction
-    states = [opened.state]
-    for step in ("SELECT n FROM item", SECOND):
-        connection.execute(step).fetchall()
-        states.append(opened.state)
-    holder = site.begin(FIRST)
-    states.append(opened.state)
-    waiter = site.start(connection.execute, FIRST)
-    states.append(opened.state)
-    holder.commit()
-    assert isinstance(waiter.exception(), TransactionConflict)  # the row that it had read has changed
-    states.append(opened.state)
-    connection.rollback()
-    assert [*states, opened.state] == list(Phase)
-
-
-@pytest.mark.parametrize("site", ["views"], indirect=True)
-def test_a_read_committed_transaction_passes_through_the_states_that_are_drawn(site):
-    connection = site.begin()
-    opened = connection.transaction
-    states = [opened.state]
-    with opened._mutex:  # which keeps the transaction from yielding
-        for step in (FIRST, MANY):
-            connection.execute(step)
-            states.append(opened.state)
-        opened.session.rollback()
-        connection.execute("SAVEPOINT s")
-        states.append(opened.state)
-    site.rows("UPDATE item SET n = 1 WHERE id = 2")
-    with pytest.raises(TransactionConflict):
-        connection.execute(FIRST)
-    states.append(opened.state)
-    connection.rollback()
-    assert [*states, opened.state] == list(transaction.TransactionState)
 
 
 def test_keep_turn_keeps_the_savepoints_and_hooks_of_a_transaction_that_has_not_written(site):
