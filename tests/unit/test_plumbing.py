@@ -50,7 +50,6 @@ PLACES = {
     "renaming": {
         "core/common/files.py",
         "management/deploy_steps/files.py",
-        "management/deploy_steps/machine.py",  # moves a virtualenv aside
         # These exchange a database and its WAL, in an order that survives a crash.
         "core/node/start/adoption.py",
         "core/sqlite/file/copying.py",
