@@ -20,7 +20,8 @@ def add(verbs: Verbs) -> None:
 
 def run(context: Context) -> None:
     context.check_database()
-    connection, name = connections[context.alias], context.options["name"]
+    connection = connections[context.alias]
+    name = context.options["name"]
     with command_errors():
         known = look_up(connection, f"SELECT name FROM {POSITIONS}") if look_up(connection, EXISTS) else []
         if (name,) not in known:

@@ -89,8 +89,10 @@ def back_up_after_switch(config: NodeConfig, switched: int) -> None:
     It is of the same kind as that one, so that the same rule removes it. A database's first backup is left to others.
     """
     assert config.archive is not None and isinstance(config.archive.open, OpenStorage)
-    alias, place = config.archive.open.alias, config.archive.open()
-    owner, manifests = owner_of(config, alias), filter(None, (each.manifest for each in find_backups(place)))
+    alias = config.archive.open.alias
+    place = config.archive.open()
+    owner = owner_of(config, alias)
+    manifests = filter(None, (each.manifest for each in find_backups(place)))
     own = [each for each in manifests if owner.whose(each) is OwnerDescription.OWN]
     if own and own[-1].index < switched:
         take_backup(alias, config, place, compress=bool(own[-1].compression), schedule=own[-1].schedule)
@@ -177,7 +179,8 @@ class _BackupRun:
         """Refuse a plain backup if the site or the place has encrypted ones."""
         if _member_has_key(config := self.config):
             raise BackupFailed(f"the cluster encrypts its backups, but this process lacks {OPTION}: set it")
-        own, remote = config.archive.open() if config.archive else self.place, isinstance(self.place, StoragePlace)
+        own = config.archive.open() if config.archive else self.place
+        remote = isinstance(self.place, StoragePlace)
         if (config.folder / NOTE).exists():
             require_plain(own, remembered=True)
         require_plain(self.place, thorough=remote)
@@ -295,7 +298,8 @@ class _BackupRun:
                     note.unlink()
 
     def _store(self, kept: Path, manifest: Manifest) -> None:
-        place, progress = self.place, self.progress
+        place = self.place
+        progress = self.progress
         if taken := {manifest.file, manifest.file + SUFFIX}.intersection(place.names()):  # a failure removes both
             raise PlaceError(f"{min(taken)} already exists in {place}: choose another name")
         with self._writing(f"writing {manifest.file} to {place}", manifest.size) as advance, kept.open("rb") as file:
@@ -320,7 +324,8 @@ class _BackupRun:
 
 def wait_for_archive(config: NodeConfig) -> bool:
     """Wait until the leader has started the archive, if any, which lacks all that came before. Return if it has."""
-    node, deadline = open_node(config), monotonic() + config.timeout
+    node = open_node(config)
+    deadline = monotonic() + config.timeout
     while config.archive and not ((archive := (status := node.status())["archive"]) and archive["name"]):
         if (left := deadline - monotonic()) <= 0:
             return False
