@@ -69,11 +69,7 @@ def next_version(folder: Path) -> Path:
     shutil.copytree(ROOT / "django_raftsqlite", package, ignore=shutil.ignore_patterns("__pycache__"))
     _edit(package / "core" / "version.py", r'^__version__ = ".*"$', '__version__ = "99.0.0"')
     protocol = package / "core" / "common" / "protocols.py"
-    _edit(
-        protocol,
-        r"^OLDEST, NEWEST = (\d+), (\d+)$",
-        lambda found: f"OLDEST, NEWEST = {found[1]}, {int(found[2]) + 1}",
-    )
+    _edit(protocol, r"^NEWEST = (\d+)$", lambda found: f"NEWEST = {int(found[1]) + 1}")
     told = folder / "django_raftsqlite-99.0.0.dist-info"
     told.mkdir()
     (told / "METADATA").write_text("Metadata-Version: 2.1\nName: django-raftsqlite\nVersion: 99.0.0\n")

@@ -5,5 +5,7 @@ entries are applied. ``core/node/protocol.py`` decides which version a cluster u
 and ``core/sqlite/rules.py`` has the rules of all.
 """
 
-OLDEST, NEWEST = 10, 11
-"""The oldest and newest protocol versions under which this release writes."""
+OLDEST = 10
+"""The oldest protocol version under which this release writes."""
+NEWEST = 11
+"""The newest protocol version that this release speaks."""

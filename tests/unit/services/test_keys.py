@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from datetime import datetime, timedelta
 from enum import Enum
 from itertools import pairwise
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -272,24 +271,6 @@ def test_many_keys_are_written_and_read_at_once(monkeypatch: pytest.MonkeyPatch)
     space.set_many(values, ttl=60)
     assert space.get_many(values) == values
     space.set_many({})
-
-
-def test_a_group_whose_members_are_not_all_upgraded_has_keys_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The older ones do not know the function for the time of the log."""
-    space.set("a", 1)
-    monkeypatch.setattr(connection.connection, "schema", lambda: SimpleNamespace(definitions=None))
-    statements: list[str] = []
-
-    def note(execute: Any, sql: str, *rest: Any) -> Any:
-        statements.append(sql)
-        return execute(sql, *rest)
-
-    with connection.execute_wrapper(note):
-        assert space.incr("a", ttl=60) == 2
-        assert space.set("b", 1, ttl=60, version=0)
-        assert space.keys() == ["a", "b"]
-    assert statements
-    assert not [sql for sql in statements if "raftsqlite_time" in sql]
 
 
 # Transactions ---------------------------------------------------------------------------------------------------

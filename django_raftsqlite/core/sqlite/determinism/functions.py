@@ -217,8 +217,8 @@ class StatementCounters:
         """Reset all counters to 0 at the start of a transaction.
 
         With ``marked``, `last_insert_rowid()` is set to a sentinel instead, so that :meth:`inserted` can detect
-        whether a row was inserted. Pass ``marked`` only from protocol version 3 on, where
-        a statement that reads the rowid carries its own value and so never sees the sentinel.
+        whether a row was inserted. Pass ``marked`` only from protocol version 3 on, where a statement that reads the
+        rowid carries its own value and so never sees the sentinel.
         """
         self._nothing = _NO_ROW if marked else None
         self._connection.set_last_insert_rowid(self._nothing or 0)

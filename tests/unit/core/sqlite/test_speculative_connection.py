@@ -171,7 +171,7 @@ def test_counters_start_anew(speculative: SpeculativeConnection) -> None:
     sql = "SELECT changes(), total_changes(), last_insert_rowid()"
     for _ in range(2):
         speculative.begin({})
-        assert speculative.execute(statement(sql)).rows == [(0, 0, 0)]
+        assert speculative.execute(statement(sql)).rows == [(0, 0, -(2**63))]  # the mark that no row is inserted
         speculative.execute(statement("INSERT INTO t(id, a) VALUES (70, 8), (71, 9)"))
         assert speculative.execute(statement(sql)).rows == [(2, 2, 71)]
         speculative.rollback()
