@@ -64,10 +64,16 @@ class Protocol(NodePart):
             self.leader.use_protocol(wanted, lambda: self._confirm(wanted))
 
     def _begin(self, view: RaftView) -> None:
-        """Propose the first version that this release speaks, once the connected members have had time to report."""
-        awaits_reports = self.leader.is_new and not view.connected <= self.member_reports.recent().keys()
-        if self.leader.needs_protocol and not awaits_reports:
-            wanted = max(self._common(), OLDEST)
+        """Propose the first version that this release speaks.
+
+        A new leader first waits briefly for all members' reports. It also lets the founders' ids enter the log, since
+        they do not count as a running cluster before that.
+        """
+        common = self._common()
+        is_founding = bool(view.connected) and self.raft.view.members.bootstrapping
+        waits = self.leader.is_new and (is_founding or not common)
+        if self.leader.needs_protocol and not waits:
+            wanted = max(common, OLDEST)
             if self.leader.begin_protocol(wanted):
                 self.raft.expect_protocol(wanted)
 

@@ -384,17 +384,17 @@ def announce_statistics(connection: apsw.Connection) -> None:
         connection.config(apsw.SQLITE_DBCONFIG_DEFENSIVE, 1)
 
 
-def read_place(connection: apsw.Connection) -> tuple[Base, int, int]:
-    """Return the identity of the database state, the protocol version and the count of schema changes.
+def read_place(connection: apsw.Connection) -> tuple[Base, int]:
+    """Return the identity of the database state, and the count of schema changes.
 
-    One query reads all three, so they are consistent.
+    One query reads both, so they are consistent.
     """
     rows: Any = connection.execute(
-        "SELECT lineage, version, last, (SELECT version FROM _raftsqlite_protocol),"
+        "SELECT lineage, version, last,"
         " (SELECT value FROM _raftsqlite_meta WHERE key = 'definitions') FROM _raftsqlite_state"
     ).fetchall()
-    *base, protocol, definitions = rows[0]
-    return Base(*base), protocol or 1, int.from_bytes(definitions or b"", "big")
+    *base, definitions = rows[0]
+    return Base(*base), int.from_bytes(definitions or b"", "big")
 
 
 def read_time(connection: apsw.Connection) -> int:

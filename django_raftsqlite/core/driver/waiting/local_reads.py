@@ -56,7 +56,7 @@ class LocalReads:
         """Return whether the writes cannot affect a SELECT of the newest state, which must have this lineage."""
         if (select := self.candidate(sql)) is None:
             return False
-        base, _, definitions = read_place(reader)
+        base, definitions = read_place(reader)
         schema = self._schema(reader, definitions) if base.lineage == lineage else None
         return schema is not None and self._is_out_of_reach(select, schema)
 
@@ -86,7 +86,7 @@ class LocalReads:
 
     def _suits(self, reader: SQLiteConnection, select: _Select, base: Base) -> bool:
         if self._reached is None or self._reached[0] != base:
-            found, _, definitions = read_place(reader)
+            found, definitions = read_place(reader)
             if found != base or (schema := self._schema(reader, definitions)) is None:
                 return False  # as if the file lacks an earlier COMMIT that is pending
             self._reached = base, schema

@@ -91,7 +91,7 @@ class SpeculativeConnection:
             connection.execute("BEGIN IMMEDIATE")
             self._pragmas.set_within(state)
             lineage = self.base and self.base.lineage
-            self.base, _, definitions = read_place(connection)
+            self.base, definitions = read_place(connection)
             if not definitions or definitions != self._definitions or lineage != self.base.lineage:
                 self._forget_schema()  # a count of 0, or another lineage's, says nothing
             if definitions != self._definitions:

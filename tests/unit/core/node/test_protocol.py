@@ -22,7 +22,8 @@ class Leader:
     def __init__(self, speaks: tuple[int, int] = (10, 11), members: tuple[str, ...] = MEMBERS) -> None:
         self.heard: dict[str, dict[str, Any]] = {}
         self.used = 10
-        self.is_new, self.needs_protocol = True, False
+        self.is_new = self.needs_protocol = False
+        self.ids = {"a:1": b"i" * 16}
         self.raised: list[int] = []
         self.expected: list[int] = []
         self.members = members
@@ -32,7 +33,7 @@ class Leader:
 
     @property
     def view(self) -> SimpleNamespace:
-        return SimpleNamespace(members=Members.initial_members(self.members))
+        return SimpleNamespace(members=Members.initial_members(self.members).bind(self.ids))
 
     def use_protocol(self, version: int, confirm: Callable[[], bool]) -> None:
         self.raised.append(version)
@@ -46,9 +47,8 @@ class Leader:
     def expect_protocol(self, version: int) -> None:
         self.expected.append(version)
 
-    def tick(self, role: str = "leader", term: int = 1, *, established: bool = True, silent: str = "") -> list[int]:
-        connected = frozenset([*self.heard, *silent.split()])
-        view = RaftView(role, term, "a:1", 1, 1, connected, {}, established=established)
+    def tick(self, role: str = "leader", term: int = 1, *, established: bool = True) -> list[int]:
+        view = RaftView(role, term, "a:1", 1, 1, frozenset(self.heard), {}, established=established)
         self.protocol.tick(Tick(view, {}))
         return self.raised
 
@@ -134,19 +134,27 @@ def test_who_is_waited_for_is_told() -> None:
 
 @pytest.mark.parametrize("used", [1, 9])
 @pytest.mark.parametrize(("heard", "first"), [({"b": 11, "c": 11}, 11), ({"b": 11, "c": 10}, 10), ({"b": 11}, 10)])
-def test_an_older_protocol_is_left_at_once_even_without_a_member(
-    used: int, heard: dict[str, int], first: int
-) -> None:
+def test_an_older_protocol_is_left_even_without_a_member(used: int, heard: dict[str, int], first: int) -> None:
     leader = Leader()
     leader.used, leader.needs_protocol = used, True
     leader.hear(**heard)
     assert leader.tick() == leader.tick() == leader.expected == [first]
 
 
-def test_the_first_protocol_waits_for_a_connected_members_report_only_while_the_leader_is_new() -> None:
+def test_the_first_protocol_waits_for_a_members_report_only_while_the_leader_is_new() -> None:
     leader = Leader()
-    leader.used, leader.needs_protocol = 1, True
+    leader.used, leader.needs_protocol, leader.is_new = 1, True, True
     leader.hear(b=11)
-    assert leader.tick(silent="c:1") == []
+    assert leader.tick() == []
     leader.is_new = False
-    assert leader.tick(silent="c:1") == [10]
+    assert leader.tick() == [10]
+
+
+def test_a_new_leader_begins_as_soon_as_all_have_reported_and_the_founders_ids_are_recorded() -> None:
+    leader = Leader()
+    leader.used, leader.needs_protocol, leader.is_new = 1, True, True
+    leader.hear(b=11, c=11)
+    ids, leader.ids = leader.ids, {}
+    assert leader.tick() == []
+    leader.ids = ids
+    assert leader.tick() == [11]
