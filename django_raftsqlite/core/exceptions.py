@@ -102,14 +102,17 @@ class NotSupportedError(DatabaseError):
 class Unavailable(OperationalError):
     """The cluster could not accept the request before its deadline, and has certainly not executed it.
 
-    ================  ==================================================================================== ``reason``
-    ================  ==================================================================================== ``"no
-    leader"``   none is known ``"no quorum"``   a majority of the members is not in reach ``"too slow"``    there is a
-    leader, but no answer in time ``"full"``        too few voters have room on their disks; the message names them
-    ``"stuck"``       this node cannot apply what is committed, and keeps trying; the message has the reason
-    ``"failed"``      this node stopped itself; the message has the reason ``"suspect"``     its content differs from
-    the cluster's, or may differ: it serves no reads either ================
-    ====================================================================================
+    ===============  ======================================================================================
+    ``reason``       meaning
+    ===============  ======================================================================================
+    ``"no leader"``  none is known
+    ``"no quorum"``  a majority of the members is not in reach
+    ``"too slow"``   there is a leader, but no answer in time
+    ``"full"``       too few voters have room on their disks; the message names them
+    ``"stuck"``      this node cannot apply what is committed, and keeps trying; the message has the reason
+    ``"failed"``     this node stopped itself; the message has the reason
+    ``"suspect"``    its content differs from the cluster's, or may differ: it serves no reads either
+    ===============  ======================================================================================
     """
 
     long_outage = False

@@ -41,14 +41,15 @@ class Outage(NamedTuple):
 class Serving(NodePart):
     """The part that decides whether the node's file may be read, and how long a call may wait for a leader.
 
-    =================================  ===============================  =============================================
-    the node                           local reads                      calls that need the leader, and are not sent
-    =================================  ===============================  =============================================
-    has never caught up                wait, then raise                 as below has lost power (:class:`ReadGate`)
-    wait, then raise                 as below has started (:class:`StartGate`)   wait, unless there is no leader  as
-    below has just lost its leader           are served                       wait until the outage has lasted
-    ``timeout`` has had no leader for ``timeout``  are served                       raise at once
-    =================================  ===============================  =============================================
+    ==================================  ===============================  ============================================
+    the node                            local reads                      calls that need the leader, and are not sent
+    ==================================  ===============================  ============================================
+    has never caught up                 wait, then raise                 as below
+    has lost power (:class:`ReadGate`)  wait, then raise                 as below
+    has started (:class:`StartGate`)    wait, unless there is no leader  as below
+    has just lost its leader            are served                       wait until the outage has lasted ``timeout``
+    has had no leader for ``timeout``   are served                       raise at once
+    ==================================  ===============================  ============================================
 
     Waiting is right during an election. In a long outage, waiting writes would occupy all of the web server's threads
     and starve the pages that only read. A sent request is never abandoned early, since its outcome would be unknown.
