@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from asgiref.sync import SyncToAsync
 
 from tests.support import setups
 from tests.support.deadlines import scaled
@@ -94,6 +95,9 @@ def database(_test_database: None) -> Iterator[Any]:
     from ledger.models import Account, Event
     from shop.models import Order, OrderLine, Product
 
+    # The thread of sync_to_async() outlives each test, and the node of its connections may have closed since.
+    if SyncToAsync.single_thread_executor._threads:
+        SyncToAsync.single_thread_executor.submit(connections.close_all).result(scaled(30))
     yield connection
     connection.close()
     for model in (OrderLine, Order, Product, Account, Event):
