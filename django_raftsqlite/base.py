@@ -30,9 +30,11 @@ from .backend.creation import DatabaseCreation
 from .backend.features import DatabaseFeatures
 from .backend.gateway.connections import begun_by_test_case, order_hooks
 from .backend.introspection import DatabaseIntrospection
+from .backend.locking_subqueries import locks_in_subquery, unsupported, with_locked_rows
 from .backend.operations import DatabaseOperations
 from .backend.placeholders import driver_style
 from .backend.postgresql.agreement import check_read, check_write
+from .backend.postgresql.raw.authors import is_raw
 from .backend.retrying import check_statement
 from .backend.schema import DatabaseSchemaEditor
 from .backend.web.shared_folders import guard_storages
@@ -103,6 +105,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
     """Why this node could not catch up before `migrate` read the applied migrations, or None if it could."""
 
     _fences: tuple[Any, ...] = ()  # the locks that this thread's writes require, as in Held.atomic()
+    _prepare_raw: Callable[..., Any] | None = None  # what the setup makes of a raw statement
     _own_editor = DatabaseSchemaEditor
     _has_begun = False  # whether it was atomic() that last turned autocommit off
     _changes_at_begin = 0
@@ -121,10 +124,12 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
     def _answer_as_postgresql(self) -> None:
         from .backend.postgresql import features, operations, schema  # noqa: PLC0415 - only for this alias
         from .backend.postgresql.expressions import text  # noqa: PLC0415
+        from .backend.postgresql.raw import entry  # noqa: PLC0415
 
         self.compatibility = "postgresql"
         self.features_class = features.DatabaseFeatures
         self.ops_class = operations.DatabaseOperations
+        self._prepare_raw = entry.statement
         self._own_editor = schema.DatabaseSchemaEditor
         self.SchemaEditorClass = _combined(self.SchemaEditorClass, self._own_editor)
         self.operators = {name: sql for name, sql in self.operators.items() if "regex" not in name} | text.OPERATORS
@@ -367,14 +372,29 @@ class CursorWrapper(dbapi.Cursor):
     """Django's connection, whose setup the database must have."""
 
     def execute(self, query: str, params: Any = None) -> CursorWrapper:
+        wrapper = self.wrapper
+        if wrapper is not None and wrapper._prepare_raw and is_raw():
+            prepared = wrapper._prepare_raw(query, wrapper, has_parameters=params is not None)
+            query = prepared.sql
+            params = prepared.parameters(params, wrapper)
         check_statement(self.connection, query, params)
-        check_write(self.wrapper, query)
-        super().execute(*driver_style(query, params))
-        check_read(self.wrapper, query)
+        check_write(wrapper, query)
+        sql, values = driver_style(query, params)
+        if wrapper is not None and locks_in_subquery(self.connection, sql):
+            sql, values = with_locked_rows(wrapper, sql, values, super().execute)
+        super().execute(sql, values)
+        check_read(wrapper, query)
         return self
 
     def executemany(self, query: str, param_list: Iterable[Any]) -> CursorWrapper:
-        check_write(self.wrapper, query)
+        wrapper = self.wrapper
+        if wrapper is not None and wrapper._prepare_raw and is_raw():
+            prepared = wrapper._prepare_raw(query, wrapper, has_parameters=True)
+            query = prepared.sql
+            param_list = (prepared.parameters(params, wrapper) for params in param_list)
+        if locks_in_subquery(self.connection, query):
+            raise unsupported(query, "in a subquery of executemany()")
+        check_write(wrapper, query)
         # A generator may be given: the first parameters are looked at and put back.
         remaining = (check_statement(self.connection, query, params) for params in param_list)
         first = next(remaining, None)

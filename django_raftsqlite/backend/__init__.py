@@ -7,5 +7,6 @@
 - ``postgresql`` gives PostgreSQL's answers, if the settings ask for them. Its SQL calls ``functions``.
   ``lossless`` borrows those of its translations without which SQLite would lose a value.
 - ``consistency`` has the read levels, ``tokens`` the sessions' tokens, and ``retrying`` repeats a transaction.
+- ``locking_subqueries`` takes the row locks that a write's subquery asks for.
 - ``gateway`` is the services' only way to the core.
 """

@@ -17,6 +17,8 @@ from django.db.migrations import Migration
 from django.db.models.query import RawModelIterable
 
 from ...core.sqlite.text import is_blank, outer_tokens, quoted, shortened, tokens, traits, without_comments
+from ...core.sqlite.text import statements as statements_of
+from ..postgresql.raw.refusal import RefusedSql
 from .advice import OPTION, callers, inform, is_foreign, migration_in, warn
 
 _KINDS = {
@@ -81,6 +83,11 @@ class Skipper:
         editor = self._editor
         try:
             return execute(sql, params, many, context)
+        except RefusedSql:
+            # A new database has no rows to get wrong. The option does not apply, since SQLite could run the SQL.
+            if len(list(statements_of(sql))) > 1 or not self._is_idle(sql, context):
+                raise
+            return None
         except Error as error:
             if not is_foreign(error) or (migration := self._author()) is None:
                 raise
@@ -137,6 +144,11 @@ class Skipper:
             with connection.wrap_database_errors:
                 context["cursor"].cursor.execute(_no_rows())
         return True
+
+
+def is_migrating(connection: Any) -> bool:
+    """Return whether a connection of the PostgreSQL setup is within a schema editor."""
+    return any(isinstance(each, Skipper) for each in connection.execute_wrappers)
 
 
 def listed(connection: Any) -> list[str]:

@@ -6,6 +6,7 @@ translations too.
 
 - ``translations`` is the table that maps a class of expression or lookup to the function that writes its SQL.
 - ``expressions`` fills that table for ``django.db.models``, and ``contrib`` for ``django.contrib.postgres``.
+- ``raw`` gives raw SQL the ORM's values, patterns and orders, and refuses what SQLite would compute in another way.
 - ``containers`` stores and reads JSON and arrays.
 - ``compiler``, ``features``, ``operations`` and ``schema`` are the alias's counterparts of Django's modules.
 - ``shared_compilers``, ``converters`` and ``library_compilers`` are the parts of those that both setups have.

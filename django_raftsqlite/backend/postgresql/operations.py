@@ -23,6 +23,7 @@ from .converters import converters_of, read_computed, read_decimal
 from .expressions import decimals, float4, types
 from .expressions.casts import as_text
 from .expressions.sql import Rewritten, fill, is_condition, ordinary
+from .raw.refusal import MARK, is_marked
 
 
 def _as_stored_uuid(node: Any, compiler: Any) -> Any:
@@ -44,6 +45,10 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
             # PostgreSQL keeps the instant, and returns it as a local time.
             value = value.astimezone(settings.TIME_ZONE and timezone.get_default_timezone()).replace(tzinfo=None)
         return super().adapt_datetimefield_value(value)
+
+    def adapt_unknown_value(self, value):
+        """Leave a parameter of ``raw()`` to the cursor, which spells it as the column beside it does."""
+        return value
 
     def zone_name(self, name: str | None) -> str | None:
         """Return a zone's name for Django's SQL functions, which take the name of a fixed "+0200" for 200 hours."""
@@ -68,6 +73,11 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
         if params is not None and not params:
             return sql.replace("%%", "%")  # Django would log a statement that cannot be run again
         return super().last_executed_query(cursor, sql, params)
+
+    def prepare_sql_script(self, sql):
+        """Split the text of a ``RunSQL``. Django drops its comments, so each statement gets the mark again."""
+        found = super().prepare_sql_script(sql)
+        return [f"{MARK} {each}" for each in found] if is_marked(sql) else found
 
     def lookup_cast(self, lookup_type, internal_type=None):  # noqa: ARG002 - Django's signature
         return "pg1_upper(%s)" if lookup_type in {"iexact", "icontains", "istartswith", "iendswith"} else "%s"

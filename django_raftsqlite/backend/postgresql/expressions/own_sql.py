@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 import re
 from copy import copy
-from datetime import datetime
 from functools import lru_cache
+from operator import is_
 from typing import Any
 
 from django.db import models
@@ -16,6 +16,8 @@ from django.db.models.sql.where import ExtraWhere
 
 from ....core.sqlite.text import masked
 from ..containers import field_of, is_container
+from ..raw import entry
+from ..raw.authors import is_within_as_sqlite
 from ..translations import Sql, translates, writes_own_sql
 from . import calls, everyday, formulas, types
 from .sql import COMPARISONS, Rewritten, by_django, fill, ordinary, refusal
@@ -33,8 +35,8 @@ def translation(node: Any, compiler: Any) -> Sql | None:
         text = masked(formulas.template_of(node) or str(node.function) + "(")
         operands = node.source_expressions
         _refuse_operators_on_containers(text, operands)
-    elif isinstance(node, RawSQL | models.Subquery):
-        text = masked(node.sql if isinstance(node, RawSQL) else node.template)
+    elif isinstance(node, models.Subquery):
+        text = masked(node.template)
         operands = []
     else:
         return None
@@ -50,14 +52,22 @@ def _constant(node: Any, compiler: Any) -> Sql | None:
 
 
 @translates(RawSQL, ExtraWhere)
-def _with_stored_times(node: Any, compiler: Any) -> Sql | None:
-    """Spell a datetime among the parameters as a column does. The driver would add its offset."""
-    if not any(isinstance(each, datetime) for each in node.params or ()):
+def _raw(node: Any, compiler: Any) -> Sql | None:
+    """Give raw SQL the ORM's values, patterns and orders. Refuse what SQLite would compute in another way."""
+    if getattr(node, "is_prepared", False):
+        return None
+    connection = compiler.connection
+    texts = [node.sql] if isinstance(node, RawSQL) else node.sqls
+    # The conditions of one extra() share their parameters.
+    text = texts[0] if len(texts) == 1 else " AND ".join(f"({each})" for each in texts)
+    prepared = entry.as_it_is(text) if is_within_as_sqlite() else entry.expression(text, connection, compiler.query)
+    params = prepared.parameters(node.params, connection)
+    if prepared.sql == text and all(map(is_, params or (), node.params or ())):
         return None
     node = copy(node)
-    adapt = compiler.connection.ops.adapt_datetimefield_value
-    node.params = [adapt(each) if isinstance(each, datetime) else each for each in node.params]
-    return ordinary(node, compiler)
+    vars(node).update(sql=prepared.sql, sqls=[prepared.sql], params=params, is_prepared=True)
+    found: Sql = compiler.compile(node)
+    return found
 
 
 def _may_be_number(node: Any) -> bool:

@@ -1,0 +1,11 @@
+"""Raw SQL in the PostgreSQL setup: the statements of a cursor, and the parts in ``RawSQL`` and ``extra()``.
+
+Raw SQL is not translated. It gets the ORM's spelling of values, patterns and orders, and is refused where SQLite
+would still give another answer. That happens before the driver, so the log holds SQL that every member replays.
+
+- ``authors`` tells raw SQL from that of Django and of this package.
+- ``outline`` divides a text into operands, and ``scopes`` finds the fields that those stand for.
+- ``review`` has the rules, and ``values`` spells a parameter or a literal as its column does.
+- ``refusal`` has the error, and the comment that says that a text is SQLite's SQL.
+- ``entry`` applies all that to a statement or an expression.
+"""

@@ -1,0 +1,156 @@
+"""Gives a raw statement or expression the text and the parameters with which SQLite answers as PostgreSQL does."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from datetime import date, time, timedelta
+from decimal import Decimal
+from functools import cache
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+from django.apps import apps
+
+from ....core.sqlite.text import MAX_CACHED_LENGTH, QUERIES, cached_if_short, masked, traits
+from ...migrating.skipping import is_migrating
+from .refusal import is_marked, refused
+from .review import Review
+from .scopes import Columns, kind_of, stored_columns, tables_of
+from .values import Use, spelled
+
+_ONLY_SQLITES: Final = re.compile(
+    r"(?i)\b(?:sqlite_(?:schema|master|temp_\w+|sequence|stat\d)|pragma_\w+)\b"
+    r"|^\s*CREATE\s+(?:TEMP\w*\s+)?(?:TRIGGER|VIRTUAL)\b"
+)
+_CONVERTED: Final = (Decimal, date, time, timedelta, UUID)
+_UNKNOWN: Final = (Use(),)
+
+
+class Prepared(NamedTuple):
+    """The ``sql`` to run for a text, and what that does with its parameters; see :class:`~.review.Review`."""
+
+    sql: str
+    uses: Mapping[int | str, list[Use]]
+    computed: frozenset[int | str]
+
+    def parameters(self, given: Any, connection: Any) -> Any:
+        """Return the parameters as the ORM spells them. The driver reports those that are no sequence or mapping."""
+        if isinstance(given, Mapping):
+            return {name: self._value(name, value, connection) for name, value in given.items()}
+        if isinstance(given, list | tuple):
+            return [self._value(place, value, connection) for place, value in enumerate(given)]
+        return given
+
+    def _value(self, key: int | str, value: Any, connection: Any) -> Any:
+        if key not in self.uses and not isinstance(value, _CONVERTED):
+            return value
+        if key in self.computed and isinstance(value, Decimal | date | time):
+            raise refused(self.sql, f"a computation with a {type(value).__name__}, a type that SQLite lacks")
+        first, *others = (spelled(value, use, connection) for use in self.uses.get(key, _UNKNOWN))
+        if any(each != first for each in others):
+            raise refused(self.sql, f"the parameter {key} for columns that spell its value in different ways")
+        return first
+
+
+def as_it_is(sql: str) -> Prepared:
+    """Return SQLite's SQL. Only its parameters get the ORM's spelling, by their types."""
+    return Prepared(sql, {}, frozenset())
+
+
+def statement(sql: str, connection: Any, *, has_parameters: bool) -> Prepared:
+    """Prepare a cursor's statement. Raise RefusedSql."""
+    if not isinstance(sql, str) or _is_sqlites(sql):  # the driver reports what is no text
+        return as_it_is(sql)
+    if not is_migrating(connection):
+        return _prepared(sql, connection, (), has_parameters)
+    declared = _registry().tables  # a migration's tables differ from today's models
+
+    @cache
+    def find(table: str) -> Columns:
+        return stored_columns(connection, table, declared.get(table, {}))
+
+    review = Review(sql, find, {}, has_parameters=has_parameters, collates=bool(connection.collation))
+    return _edited(sql, review, connection, has_parameters=has_parameters)
+
+
+def expression(sql: str, connection: Any, query: Any) -> Prepared:
+    """Prepare the text of a ``RawSQL``, or a condition of ``extra()``, within a query. Raise RefusedSql."""
+    if is_marked(sql):
+        return as_it_is(sql)
+    joined = (getattr(getattr(each, "join_field", None), "related_model", None) for each in query.alias_map.values())
+    found = tuple(each._meta.concrete_model for each in (query.model, *joined) if each is not None)
+    return _prepared(sql, connection, found, True, is_stored=not query.alias_cols)
+
+
+@cached_if_short(2048)
+def _is_sqlites(sql: str) -> bool:
+    """Return whether a statement says that it is SQLite's, or can have no meaning on PostgreSQL."""
+    if traits(sql).verb not in QUERIES | {"CREATE", "ALTER", "EXPLAIN"}:
+        return True
+    return is_marked(sql) or _ONLY_SQLITES.search(masked(sql)) is not None
+
+
+class _Registry:
+    """The tables of the installed models, and the texts that have been prepared for them. Any thread may use it."""
+
+    def __init__(self, models: Iterable[Any]) -> None:
+        self.models = models
+        self.tables = tables_of(models)
+        self.prepared: dict[tuple[Any, ...], Prepared] = {}
+
+
+_registries: list[_Registry] = [_Registry(())]
+_MOST_PREPARED: Final = 2048
+
+
+def _registry() -> _Registry:
+    """Return the registry of the present models. Django returns the same list until they change."""
+    models = apps.get_models(include_auto_created=True) if apps.models_ready else ()
+    found = _registries[0]
+    if found.models is not models or len(found.prepared) >= _MOST_PREPARED:
+        found = _registries[0] = _Registry(models)
+    return found
+
+
+def _prepared(
+    sql: str, connection: Any, models: tuple[Any, ...], has_parameters: bool, *, is_stored: bool = False
+) -> Prepared:
+    """Return a text's preparation, from the cache if it is short.
+
+    - ``models`` are those of the query around the text.
+    - ``has_parameters`` says that the text is in one of Django's styles.
+    - ``is_stored`` says that it is a part of the schema.
+    """
+    registry = _registry()
+    key = sql, models, has_parameters, is_stored, connection.collation, connection.timezone_name
+    if (found := registry.prepared.get(key)) is None:
+        given = tables_of(models)
+        tables = registry.tables | given
+        collates = bool(connection.collation) and not is_stored
+        review = Review(
+            sql, lambda name: tables.get(name, {}), given, has_parameters=has_parameters, collates=collates
+        )
+        found = _edited(sql, review, connection, has_parameters=has_parameters)
+        if len(sql) <= MAX_CACHED_LENGTH:
+            registry.prepared[key] = found
+    return found
+
+
+def _edited(sql: str, review: Review, connection: Any, *, has_parameters: bool) -> Prepared:
+    """Apply a text's review, and spell its constants as their columns do."""
+    edits = list(review.edits)
+    for node, use in review.literals.items():
+        if kind_of(use.field) == "other" or not (node.kind == "string" or re.fullmatch(r"-?[\d.]+", node.text)):
+            continue
+        text = node.text.replace("%%", "%") if has_parameters else node.text
+        value = text if node.kind == "string" else Decimal(text)
+        if (stored := spelled(value, use, connection)) != value and stored != text:
+            literal = "'" + stored.replace("'", "''") + "'" if isinstance(stored, str) else repr(stored + 0)
+            edits.append((node.start, node.end, literal.replace("%", "%%") if has_parameters else literal))
+    parts = []
+    position = 0
+    for start, end, text in sorted(edits, key=lambda edit: edit[:2]):
+        parts += [sql[position:start], text]
+        position = end
+    return Prepared("".join(parts) + sql[position:], dict(review.uses), frozenset(review.computed))

@@ -1,0 +1,184 @@
+"""Divides SQL into operands and the words between them. It knows no grammar, and accepts any text."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from itertools import count
+from typing import Final
+
+from ....core.sqlite.text import Token, folded, located_tokens
+
+_PLACEHOLDER: Final = re.compile(r"%(?:%|s|\((\w+)\)s)")
+_SYMBOLS: Final = frozenset(("||", "<=", ">=", "<>", "!=", "==", "->", "->>"))
+_COMPUTING: Final = frozenset(("+", "-", "*", "/", "%", "||", "->", "->>"))
+_RESERVED: Final = frozenset(
+    """
+    all and as asc between by case collate conflict cross default delete desc distinct do else end escape except
+    exists filter for from full group having in inner insert intersect into is join left like limit natural not null
+    nulls offset on or order outer over partition returning right select set table then union update using values when
+    where with
+    """.split()  # noqa: SIM905 - a list would take a line for each word
+)
+_NOT_OPERANDS: Final = frozenset(("keyword", "symbol"))
+
+
+@dataclass(slots=True, eq=False)
+class Node:
+    """A part of a text, from ``start`` to ``end``.
+
+    - A "keyword", "symbol", "number" or "string" has its ``text``, and a "parameter" its position or name as ``key``.
+    - A "name" has its last part as ``text``, in lower case, and the part before as ``qualifier``.
+    - A "group" has what stands between parentheses as ``parts``, and a "case" what stands between CASE and END.
+    - A "call" has the function as ``text``, and the groups of its arguments, filter and window as ``parts``.
+    - A "signed" operand has the operand after its sign as its only part.
+    - A "chain" has operands as ``parts``, with an operator that computes between each two.
+    """
+
+    kind: str
+    text: str
+    start: int
+    end: int
+    parts: list[Node] = field(default_factory=list)
+    qualifier: str = ""
+    key: int | str = ""
+
+    @property
+    def word(self) -> str:
+        """The text of a keyword or a symbol, and otherwise nothing."""
+        return self.text if self.kind in _NOT_OPERANDS else ""
+
+    @property
+    def is_operand(self) -> bool:
+        return self.kind not in _NOT_OPERANDS
+
+
+NOTHING: Final = Node("symbol", "", 0, 0)
+
+
+def outline(sql: str, *, has_parameters: bool) -> Node:
+    """Return the group of all that a text has. With parameters, the text is in one of Django's styles."""
+    opened = [Node("group", "", 0, len(sql))]
+    for node in _words(sql, has_parameters):
+        if node.word in {"(", "case"}:
+            opened.append(Node("group" if node.word == "(" else "case", "", node.start, node.end))
+        elif len(opened) > 1 and node.word == (")" if opened[-1].kind == "group" else "end"):
+            closed = opened.pop()
+            closed.end = node.end
+            closed.parts = _chained(closed.parts)
+            _add(opened[-1].parts, closed)
+        else:
+            _add(opened[-1].parts, node)
+    opened[0].parts = _chained(opened[0].parts)
+    return opened[0]
+
+
+def at(nodes: list[Node], place: int) -> Node:
+    """Return a node of a list, or :data:`NOTHING` beyond its ends."""
+    return nodes[place] if 0 <= place < len(nodes) else NOTHING
+
+
+def items(nodes: list[Node], *endings: str) -> list[list[Node]]:
+    """Divide nodes at their commas, up to the first of some words."""
+    found: list[list[Node]] = [[]]
+    for node in nodes:
+        if node.word in endings:
+            break
+        if node.word == ",":
+            found.append([])
+        else:
+            found[-1].append(node)
+    return [each for each in found if each]
+
+
+def selected(nodes: list[Node]) -> list[list[Node]]:
+    """Return the result columns of the first SELECT among some nodes."""
+    start = next((place for place, node in enumerate(nodes) if node.word == "select"), len(nodes)) + 1
+    start += at(nodes, start).word in {"distinct", "all"}
+    return items(nodes[start:], "from", "where", "union", "order", "on", "returning")
+
+
+def descendants(node: Node) -> Iterator[Node]:
+    """Yield a node and all within it."""
+    yield node
+    for part in node.parts:
+        yield from descendants(part)
+
+
+def _words(sql: str, has_parameters: bool) -> Iterator[Node]:
+    placeholders = {each.start(): each for each in _PLACEHOLDER.finditer(sql)} if has_parameters else {}
+    positions = count()
+    end = 0
+    for start, token in located_tokens(sql):
+        if start < end:
+            continue
+        found = placeholders.get(start)
+        end = found.end() if found else start + len(token.text)
+        if token.text == "?" or (found and found[0] != "%%"):
+            yield Node("parameter", "", start, end, key=(found and found[1]) or next(positions))
+        else:
+            yield _word(token, start, end)
+
+
+def _word(token: Token, start: int, end: int) -> Node:
+    if token.kind == "string":
+        return Node("string", token.name, start, end)
+    if token.kind == "other":
+        return Node("number" if token.text[0].isdigit() else "symbol", token.text, start, end)
+    name = folded(token.name)
+    return Node("keyword" if token.kind == "word" and name in _RESERVED else "name", name, start, end)
+
+
+def _add(nodes: list[Node], node: Node) -> None:
+    """Append a node to a list, or make it a part of the last operand or symbol."""
+    if _extends_symbol(nodes, node) or _extends_call(nodes, node):
+        return
+    before = at(nodes, len(nodes) - 2)
+    if at(nodes, len(nodes) - 1).word == "." and before.kind == "name":
+        node = Node("name", node.text, before.start, node.end, qualifier=before.text)
+        del nodes[-2:]
+    nodes.append(node)
+
+
+def _extends_symbol(nodes: list[Node], node: Node) -> bool:
+    last = at(nodes, len(nodes) - 1)
+    is_sign = last.word == "-" and not at(nodes, len(nodes) - 2).is_operand
+    if node.kind == "number" and (is_sign or last.word == "."):
+        last.kind = "number"
+    elif not (last.word and node.word and last.word + node.word in _SYMBOLS):
+        return False
+    last.text += node.text
+    last.end = node.end
+    return True
+
+
+def _extends_call(nodes: list[Node], node: Node) -> bool:
+    last = at(nodes, len(nodes) - 1)
+    before = at(nodes, len(nodes) - 2)
+    if node.kind == "group" and last.kind == "name" and before.word not in {"into", "table"}:
+        last.kind = "call"
+    elif last.word in {"filter", "over"} and before.kind == "call":
+        nodes.pop()
+    else:
+        return False
+    nodes[-1].parts.append(node)
+    nodes[-1].end = node.end
+    return True
+
+
+def _chained(nodes: list[Node]) -> list[Node]:
+    """Return the nodes with a chain in place of each run of operands that an operator joins."""
+    found: list[Node] = []
+    for node in nodes:
+        is_signed = at(found, len(found) - 1).word in {"-", "+"} and not at(found, len(found) - 2).is_operand
+        if node.is_operand and is_signed:
+            node = Node("signed", "", found.pop().start, node.end, [node])  # noqa: PLW2901
+        operator = at(found, len(found) - 1)
+        left = at(found, len(found) - 2)
+        if node.is_operand and operator.word in _COMPUTING and left.is_operand:
+            parts = left.parts if left.kind == "chain" else [left]
+            found[-2:] = [Node("chain", "", left.start, node.end, [*parts, operator, node])]
+        else:
+            found.append(node)
+    return found

@@ -1,0 +1,348 @@
+"""The rules for raw SQL: what gets the ORM's spelling, and what is refused because SQLite would compute otherwise."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Mapping
+from decimal import Decimal
+from typing import Any, Final
+
+from ...functions.collation import EN_US
+from ..expressions.types import column_field
+from .outline import Node, at, items, outline, selected
+from .refusal import refused
+from .scopes import Columns, Scope, Tables, has_outer_join, kind_of
+from .values import Use
+
+_STORED_OTHERWISE: Final = {
+    "numeric": "a decimal, which SQLite computes as a float or an integer",
+    **{kind: f"a {kind}, which is text here" for kind in ("date", "datetime", "time")},
+    "json": "JSON, which is text here",
+    "array": "an array, which is text here",
+    "inet": "an IP address, which is text here",
+    "uuid": "a UUID, which has no hyphens here",
+    "boolean": "a boolean, which is a number here",
+    "duration": "a duration, which is a number here",
+    "float": "a float, which SQLite rounds and prints in another way",
+}
+_NO_ARITHMETIC: Final = frozenset(("numeric", "date", "datetime", "time", "json", "array", "inet"))
+_NO_TEXT: Final = frozenset(_STORED_OTHERWISE) - {"date"}
+_NO_ORDER: Final = frozenset(("json", "array", "inet"))
+_REFUSED_ARGUMENTS: Final = {
+    **dict.fromkeys(("sum", "avg", "round", "trunc", "mod", "power", "pow", "sqrt"), _NO_ARITHMETIC),
+    **dict.fromkeys(("concat", "concat_ws"), _NO_TEXT),
+    **dict.fromkeys(("min", "max"), _NO_ORDER),
+}
+_CASTS: Final = {
+    **dict.fromkeys(("text", "varchar"), _NO_TEXT),
+    **dict.fromkeys(("int", "integer", "bigint", "smallint"), _NO_ARITHMETIC | {"float"}),
+    **dict.fromkeys(("real", "float", "double"), _NO_ARITHMETIC - {"numeric"}),
+    "blob": frozenset(),
+}
+"""The types to which SQLite casts as PostgreSQL does, each with the kinds from which it does not."""
+_CONVERTED: Final = frozenset(
+    (("float", "numeric"), ("float", "integer"), ("numeric", "integer"), ("date", "datetime"), ("datetime", "date"))
+)
+_EQUALITIES: Final = frozenset(("=", "==", "<>", "!=", "is", "in"))
+_ORDERS: Final = frozenset(("<", "<=", ">", ">=", "between"))
+_AFTER_ORDER: Final = ("limit", "offset", "for", ";")
+_FRAMES: Final = frozenset(("rows", "range", "groups"))
+_DIVISOR: Final = "nullif(ifnull(nullif(ifnull({}, ''), 0), pg1_float(1, '/', 0)), '')"
+"""A divisor that raises DataError if it is zero. It stands only once, since it may have parameters."""
+_OURS: Final = re.compile(r"\bpg\d_\w+\(")
+
+
+class Review:
+    """What one text needs. The constructor raises RefusedSql.
+
+    - ``edits`` has the texts that replace spans of the SQL.
+    - ``uses`` has what becomes of each parameter, and ``literals`` the same for constants.
+    - ``computed`` has the parameters that the SQL computes with.
+    """
+
+    def __init__(
+        self, sql: str, tables: Tables, given: Mapping[str, Columns], *, has_parameters: bool, collates: bool
+    ) -> None:
+        """Review a text.
+
+        - ``tables`` finds the tables that it names, and ``given`` has those of the query around it.
+        - ``has_parameters`` says that it is in one of Django's styles.
+        - ``collates`` says that the ORM sorts text as in English.
+        """
+        self.edits: list[tuple[int, int, str]] = []
+        self.uses: dict[int | str, list[Use]] = defaultdict(list)
+        self.literals: dict[Node, Use] = {}
+        self.computed: set[int | str] = set()
+        self._sql = sql
+        self._has_compiled_parts = bool(_OURS.search(sql))
+        whole = outline(sql, has_parameters=has_parameters)
+        self._defines = at(whole.parts, 0).text in {"create", "alter"}
+        # As the ORM's, the constraints and indexes of raw SQL keep the order of code points.
+        self._collates = collates and not (self._defines and "view" not in {each.text for each in whole.parts[:4]})
+        self._has_outer_join = has_outer_join(whole)
+        self._visit(whole, Scope(whole, tables, None, given))
+
+    def _visit(self, parent: Node, scope: Scope) -> None:
+        nodes = parent.parts
+        assignments = self._assignments(nodes, scope)
+        for node in nodes:
+            if node.parts and not self._is_compiled(node):
+                self._visit(node, scope.inner[node])
+                self._operand(node, scope)
+        for place, node in enumerate(nodes):
+            if node.kind == "name":
+                self._name(node, at(nodes, place - 1))
+            elif node.word == "like":
+                self._like(nodes[place : place + 4])
+            elif node.word == "by" and at(nodes, place - 1).word == "order":
+                self._order(nodes, place + 1, scope)
+            elif node.word in _EQUALITIES | _ORDERS and node not in assignments:
+                self._comparison(nodes, place, scope)
+
+    def _operand(self, node: Node, scope: Scope) -> None:
+        if node.kind == "chain":
+            self._chain(node, scope.inner[node])
+        elif node.kind == "call":
+            self._call(node, scope.inner[node])
+        elif node.kind == "signed":
+            self._refuse(node, scope, _NO_ARITHMETIC - {"numeric"}, "a sign")
+
+    def _is_compiled(self, node: Node) -> bool:
+        """Return whether an operand comes from a queryset whose SQL the text includes. The ORM has made it exact."""
+        if not (self._has_compiled_parts and node.kind in {"call", "chain", "case"}):
+            return False
+        return '."' in self._sql[node.start : node.end]
+
+    def _refuse(self, node: Node, scope: Scope, kinds: frozenset[str], operation: str) -> None:
+        """Refuse an operation on an operand of some kinds. A parameter's kind is known only later."""
+        for kind in sorted(scope.kinds(node) & kinds):
+            raise refused(self._sql, f"{operation} on {_STORED_OTHERWISE[kind]}")
+        if "numeric" in kinds:
+            self.computed.update(each.key for each in scope.leaves(node) if each.kind == "parameter")
+
+    # ---- operators and functions
+
+    def _chain(self, chain: Node, scope: Scope) -> None:
+        for place in range(1, len(chain.parts), 2):
+            left, operator, right = chain.parts[place - 1 : place + 2]
+            if operator.word == "->>" and not (right.kind == "string" and right.text.startswith("$")):
+                raise refused(self._sql, "->>, which gives no text here for a number or a boolean")
+            if left.kind == "call" and left.text == "random":
+                raise refused(self._sql, "random(), which is a 64-bit integer here")
+            kinds = {"||": _NO_TEXT, "%": _NO_ARITHMETIC | {"float"}}.get(operator.word, _NO_ARITHMETIC)
+            for operand in () if operator.word.startswith("->") else (left, right):
+                self._refuse(operand, scope, kinds, operator.word)
+            if operator.word in {"/", "%"} and not (right.kind == "number" and right.text.strip("-0.")):
+                self._surround(right, _DIVISOR)
+        if _has_inexact_constant(chain, scope):
+            raise refused(self._sql, "a computation with an integer and a fraction, which SQLite takes for a float")
+
+    def _call(self, call: Node, scope: Scope) -> None:
+        arguments = scope.arguments(call)
+        if call.text == "sum" and arguments and (places := _places(*arguments[0])) is not None:
+            # SQLite adds with a compensation, so the error stays far below the last place.
+            self._surround(call, f"round({{}}, {places})")
+            return
+        if call.text in {"lower", "upper"} and re.match(r"(?i)(low|upp)er", self._sql[call.start : call.end]):
+            self.edits.append((call.start, call.start + len(call.text), f"pg1_{call.text}"))
+        elif call.text == "cast" and arguments:
+            self._cast(call.parts[0].parts, arguments[0][1])
+        elif call.text in {"min", "max"} and any(self._is_collated(*each) for each in arguments):
+            raise refused(self._sql, f"{call.text}() of a text, which SQLite compares by code points")
+        for argument, inner in arguments if call.text in _REFUSED_ARGUMENTS else ():
+            self._refuse(argument, inner, _REFUSED_ARGUMENTS[call.text], f"{call.text}()")
+
+    def _cast(self, nodes: list[Node], scope: Scope) -> None:
+        target = next((at(nodes, place + 1) for place, node in enumerate(nodes) if node.word == "as"), None)
+        if target is None:
+            return
+        if target.kind != "name" or target.text not in _CASTS:
+            raise refused(self._sql, f"a cast to {self._sql[target.start : target.end]}, a type that SQLite lacks")
+        if at(nodes, 1).word == "as":
+            self._refuse(nodes[0], scope, _CASTS[target.text], f"a cast to {target.text}")
+
+    def _name(self, node: Node, before: Node) -> None:
+        if self._sql[node.start] == "[" and before.is_operand and before.end == node.start:
+            raise refused(self._sql, "a subscript, which SQLite takes for a name")
+        is_type = self._defines and before.kind == "name" and before.text not in {"add", "column", "drop", "to"}
+        if is_type and re.fullmatch(r"(big|small)?serial", node.text) and before.text not in {"rename", "index"}:
+            raise refused(self._sql, f"the type {node.text}, which gives no numbers here")
+
+    def _like(self, nodes: list[Node]) -> None:
+        """Write the ORM's SQL for LIKE, which respects case and takes a backslash for an escape."""
+        like, pattern, after, escape = (at(nodes, place) for place in range(4))
+        if not pattern.is_operand:
+            return
+        if after.word == "escape":
+            if (escape.kind, escape.text) != ("string", "\\"):
+                raise refused(self._sql, "LIKE, which ignores case here, with another ESCAPE than a backslash")
+            self.edits.append((after.start, escape.end, ""))
+        self.edits.append((like.start, like.end, "GLOB"))
+        self._surround(pattern, "pg1_glob({})")
+
+    def _surround(self, node: Node, template: str) -> None:
+        before, _, after = template.partition("{}")
+        self.edits.insert(0, (node.start, node.start, f" {before}"))  # the edits within the node were made first
+        self.edits.append((node.end, node.end, after))
+
+    # ---- comparisons and orders
+
+    def _comparison(self, nodes: list[Node], place: int, scope: Scope) -> None:
+        operands = _compared(nodes, place)
+        fields = [field for each in operands for field in scope.fields(each)]
+        kinds = set(map(kind_of, fields))
+        if kinds >= {"date", "datetime"}:
+            raise refused(self._sql, "a comparison of a date with a datetime, which are texts here")
+        if any(each.kind == "call" and each.text == "random" for each in operands):
+            raise refused(self._sql, "random(), which is a 64-bit integer here")
+        for each in operands if len(kinds) == 1 else ():
+            self._use(each, scope, Use(fields[0]))
+        if nodes[place].word in _ORDERS:
+            self._compare_in_order(operands, scope)
+
+    def _compare_in_order(self, operands: list[Node], scope: Scope) -> None:
+        for each in operands:
+            self._refuse(each, scope, _NO_ORDER, "an order")
+        if any(self._is_collated(each, scope) for each in operands):
+            for each in operands:
+                self._sort_by_key(each)
+
+    def _sort_by_key(self, node: Node) -> None:
+        if node.kind == "group" and len(items(node.parts, "from")) > 1:
+            raise refused(self._sql, "an order of rows with a text, which SQLite compares by code points")
+        self._surround(node, EN_US + "({})")
+
+    def _is_collated(self, node: Node, scope: Scope) -> bool:
+        """Return whether the ORM sorts an operand as in English, which it does not for a key or a collation."""
+        fields = map(column_field, scope.fields(node) if self._collates else ())
+        return any(
+            kind_of(each) == "text" and not (each.primary_key or vars(each).get("db_collation")) for each in fields
+        )
+
+    def _order(self, nodes: list[Node], start: int, scope: Scope) -> None:
+        frames = (place for place in range(start + 1, len(nodes)) if _begins_frame(nodes, place))
+        for term in items(nodes[start : next(frames, None)], *_AFTER_ORDER):
+            words = {each.word for each in term}
+            source = _sorted_column(term[0], nodes)
+            is_operand = not at(term, 1).word or at(term, 1).word in {"asc", "desc", "nulls"}
+            if is_operand and not self._is_compiled(term[0]):
+                self._sort(term[0], source, scope, is_compound=any(each.word == "union" for each in nodes))
+            if "nulls" not in words and not (is_operand and self._is_required(source, scope)):
+                self.edits.append((term[-1].end, term[-1].end, " NULLS FIRST" if "desc" in words else " NULLS LAST"))
+
+    def _sort(self, term: Node, source: Node, scope: Scope, *, is_compound: bool) -> None:
+        self._refuse(source, scope, _NO_ORDER, "an order")
+        if not self._is_collated(source, scope):
+            return
+        if is_compound or (term.kind == "number" and source.kind != "name"):
+            raise refused(
+                self._sql, "the order of a union or of a position, in which SQLite sorts text by code points"
+            )
+        if term is not source and source.kind == "name":
+            self.edits.append((term.start, term.end, f"{EN_US}({self._sql[source.start : source.end]})"))
+        else:
+            self._sort_by_key(term)
+
+    def _is_required(self, node: Node, scope: Scope) -> bool:
+        """Return whether an operand is a column without NULL, whose order then needs no further words."""
+        if node.kind != "name" or node.text in scope.aliases or self._has_outer_join:
+            return False
+        fields = scope.fields(node)
+        return bool(fields) and not any(each.null or each.generated for each in fields)
+
+    # ---- values
+
+    def _use(self, node: Node, scope: Scope, use: Use) -> None:
+        for leaf in scope.leaves(node):
+            if leaf.kind == "parameter":
+                self.uses[leaf.key].append(use)
+            elif leaf.kind == "string" or use.is_assigned:
+                self.literals[leaf] = use
+
+    def _assignments(self, nodes: list[Node], scope: Scope) -> set[Node]:
+        """Review what an INSERT or UPDATE stores, and return the equals signs that assign."""
+        signs = set()
+        columns: Columns = {}
+        for place, node in enumerate(nodes):
+            if node.word in {"update", "into"} and at(nodes, place + 1).kind == "name":
+                columns = scope.tables.get(nodes[place + 1].text, {})
+            if node.word == "into":
+                self._insertion(nodes[place + 2 :], columns, scope)
+            for item in items(nodes[place + 1 :], "where", "from", "returning", ";") if node.word == "set" else ():
+                signs.add(at(item, 1))
+                if len(item) == 3:
+                    self._assign(item[2], columns.get(item[0].text), scope)
+        return signs
+
+    def _insertion(self, nodes: list[Node], columns: Columns, scope: Scope) -> None:
+        nodes = nodes[2:] if at(nodes, 0).word == "as" else nodes
+        names = at(nodes, 0).parts[::2]
+        nodes = nodes[1:] if names else nodes
+        rows = [(selected(nodes), scope)]
+        if at(nodes, 0).word == "values":
+            groups = (each[0] for each in items(nodes[1:], "on", "returning", ";"))
+            rows = [(items(each.parts), scope.inner.get(each, scope)) for each in groups]
+        for row, inner in rows:
+            for place, value in enumerate(row):
+                if len(value) == 1:
+                    self._assign(value[0], columns.get(at(names, place).text), inner)
+
+    def _assign(self, value: Node, field: Any, scope: Scope) -> None:
+        self._use(value, scope, Use(field, is_assigned=True))
+        sources = [] if value.kind == "number" or self._is_compiled(value) else scope.fields(value)
+        for source in sources:
+            if _needs_conversion(column_field(source), column_field(field)):
+                raise refused(self._sql, f"a value for {field.name} that SQLite would store without converting it")
+
+
+def _compared(nodes: list[Node], place: int) -> list[Node]:
+    """Return the operands of a comparison, or none if one of them has a collation."""
+    left = place - 1 - (at(nodes, place - 1).word == "not")
+    right = place + 1
+    while at(nodes, right).word in {"not", "distinct", "from"}:
+        right += 1
+    places = [left, right, right + 2] if nodes[place].word == "between" else [left, right]
+    if "collate" in {at(nodes, left - 1).word, at(nodes, right + 1).word}:
+        return []
+    return [at(nodes, each) for each in places if at(nodes, each).is_operand]
+
+
+def _places(node: Node, scope: Scope) -> int | None:
+    """Return the places of a column of decimals that a float holds exactly, and None for any other operand."""
+    fields = [column_field(each) for each in scope.fields(node)] if node.kind == "name" else []
+    if fields and all(kind_of(each) == "numeric" and (each.max_digits or 16) <= 15 for each in fields):
+        return int(max(each.decimal_places for each in fields))
+    return None
+
+
+def _has_inexact_constant(chain: Node, scope: Scope) -> bool:
+    """Return whether PostgreSQL computes a chain in decimals, with a constant that no float equals, such as 0.1."""
+    constants = [
+        each.text for each in chain.parts if re.fullmatch(r"-?\d*\.\d+", each.text) and each.kind == "number"
+    ]
+    kinds = {kind for each in chain.parts[::2] if each.kind != "number" for kind in scope.kinds(each)}
+    return kinds == {"integer"} and any(Decimal(each) != float(each) for each in constants)
+
+
+def _begins_frame(nodes: list[Node], place: int) -> bool:
+    return nodes[place].kind == "name" and nodes[place].text in _FRAMES and nodes[place - 1].word != ","
+
+
+def _sorted_column(term: Node, nodes: list[Node]) -> Node:
+    """Return the result column that a term of ORDER BY names by its position or its alias, or else the term."""
+    for position, column in enumerate(selected(nodes), start=1):
+        is_alias = len(column) > 1 and term.kind == "name" and not term.qualifier and column[-1].text == term.text
+        if is_alias or (term.kind == "number" and term.text == str(position)):
+            return column[0]
+    return term
+
+
+def _needs_conversion(source: Any, target: Any) -> bool:
+    """Return whether PostgreSQL rounds or converts a field's values on their way into another's column."""
+    kinds = kind_of(source), kind_of(target)
+    if kinds == ("numeric", "numeric"):
+        return target.decimal_places is not None and (source.decimal_places or 0) > target.decimal_places
+    if kinds[1] == "text":
+        return kinds[0] in _NO_TEXT - {"json", "array", "inet"}
+    return kinds in _CONVERTED

@@ -1,0 +1,92 @@
+"""Spells a parameter or a literal of raw SQL as the ORM does."""
+
+from __future__ import annotations
+
+import re
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+from django.db import DataError
+from django.utils.dateparse import parse_duration
+from django.utils.duration import duration_microseconds
+
+from ...functions import casts
+from ...functions import json as jsonb
+from ..assignment import assigned, bound
+from ..containers import computed, stored_array
+from ..expressions.types import column_field
+from .scopes import kind_of
+
+_DECIMAL: Final = re.compile(r"\s*[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?\s*")
+
+
+class Use(NamedTuple):
+    """What becomes of a value: it is compared with a ``field``, or ``is_assigned`` to one. That may be unknown."""
+
+    field: Any = None
+    is_assigned: bool = False
+
+
+def spelled(value: Any, use: Use, connection: Any) -> Any:
+    """Return what to give SQLite for a value. Raise DataError if it is no value of the field's type."""
+    field = column_field(use.field)
+    kind = kind_of(field)
+    if isinstance(value, str):
+        value = _parsed(value, kind, field, connection)
+    value = _converted(value, kind, use, connection)
+    if use.is_assigned and kind in {"numeric", "integer", "text"}:
+        value = assigned(field, value, connection)
+    if isinstance(value, Decimal):  # a column of an unknown type converts a text by itself
+        return value if use.is_assigned and kind == "other" else computed(bound, [value])[0]
+    return _by_type(value, connection)
+
+
+def _parsed(text: str, kind: str, field: Any, connection: Any) -> Any:
+    """Return the value for which PostgreSQL takes a text beside a column of some kind."""
+    if kind == "datetime":
+        return computed(casts.parse, kind, text, connection.timezone_name)
+    if kind in {"date", "time", "uuid", "boolean"}:
+        return computed(casts.parse, kind, text)
+    if kind == "json":
+        return computed(jsonb.canonical, text)
+    if kind == "array" and text.startswith("{"):
+        return stored_array(text, field, limits=False)
+    if kind == "duration":
+        if (duration := parse_duration(text)) is None or text.count(":") == 1:  # Django would read minutes
+            raise DataError(f"The text {text!r:.80} is no duration of {field}. Pass a timedelta.")
+        return duration
+    return Decimal(text.strip()) if kind == "numeric" and _DECIMAL.fullmatch(text) else text
+
+
+def _converted(value: Any, kind: str, use: Use, connection: Any) -> Any:
+    """Return a value in the type of its column, where PostgreSQL converts it."""
+    if kind == "datetime" and type(value) is date:
+        return datetime.combine(value, time())
+    if kind == "date" and isinstance(value, datetime):
+        moment = datetime.fromisoformat(connection.ops.adapt_datetimefield_value(value))
+        return moment.date() if use.is_assigned or moment.time() == time() else moment
+    if kind == "text" and isinstance(value, UUID | Decimal):
+        return str(value)
+    if kind == "array" and isinstance(value, list):
+        return stored_array(value, use.field, limits=use.is_assigned)
+    return _rounded(value, kind) if use.is_assigned else value
+
+
+def _rounded(value: Any, kind: str) -> Any:
+    if kind == "numeric" and type(value) in {int, float}:
+        return Decimal(repr(value))
+    if kind == "integer" and isinstance(value, Decimal | float):
+        return int(Decimal(value).to_integral_value("ROUND_HALF_UP" if type(value) is Decimal else "ROUND_HALF_EVEN"))
+    return value
+
+
+def _by_type(value: Any, connection: Any) -> Any:
+    if isinstance(value, datetime):
+        return connection.ops.adapt_datetimefield_value(value)
+    if isinstance(value, time):
+        return connection.ops.adapt_timefield_value(value)
+    if isinstance(value, timedelta):
+        return duration_microseconds(value)
+    return value.hex if isinstance(value, UUID) else value

@@ -1,0 +1,365 @@
+"""Raw SQL gets PostgreSQL's answer or a refusal, unless it says that it is SQLite's."""
+
+from __future__ import annotations
+
+import random
+import threading
+from collections import Counter
+from collections.abc import Iterator
+from datetime import UTC, date, datetime, time, timedelta, timezone
+from decimal import Decimal as D
+from typing import Any
+from uuid import UUID
+
+import pytest
+from django.apps import apps
+from django.db import NotSupportedError, connection, models, transaction
+from django.db import migrations as ops
+from django.db.models import Exists, F, OuterRef, Sum
+from django.db.models.expressions import RawSQL
+from django.db.transaction import TransactionManagementError
+
+from tests.support.seeds import choose_seed
+
+from .databases import Answer, Databases, as_default, rolled_back, running_databases
+from .declared import model_of
+from .migrating import applied, sql, tables
+
+NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
+MIDNIGHT = datetime(2026, 1, 2, tzinfo=UTC)
+KEY = UUID("abcdef00-0000-4000-8000-000000000001")
+Sale = model_of(
+    {
+        "code": models.CharField(max_length=12),
+        "note": models.TextField(null=True),
+        "price": models.DecimalField(max_digits=8, decimal_places=2),
+        "n": models.IntegerField(null=True),
+        "sold": models.DateTimeField(),
+        "day": models.DateField(),
+        "clock": models.TimeField(),
+        "span": models.DurationField(),
+        "token": models.UUIDField(),
+        "paid": models.BooleanField(),
+        "facts": models.JSONField(),
+    },
+    db_table="sale",
+)
+ROWS = [
+    ("Secret", "a_b", "10.00", 4, NOON),
+    ("secret", None, "0.10", None, MIDNIGHT),
+    ("Émile", "a*b", "0.20", 3, MIDNIGHT + timedelta(microseconds=5)),
+    ("zoe", "50%", "2.67", -7, NOON - timedelta(days=40)),
+    ("adam", "A\\b", "-1.15", 4, NOON + timedelta(hours=1)),
+]
+
+
+@pytest.fixture(scope="module")
+def databases() -> Iterator[Databases]:
+    """Both databases, with the rows of an installed model."""
+    with running_databases("en_US") as running:
+        apps.register_model("queries", Sale)
+        try:
+            for each in running:
+                with as_default(each):
+                    with each.schema_editor() as editor:
+                        editor.create_model(Sale)
+                    Sale.objects.bulk_create(_sale(key, *row) for key, row in enumerate(ROWS, start=1))
+            yield running
+        finally:
+            del apps.all_models["queries"][Sale._meta.model_name]
+            apps.clear_cache()
+
+
+def _sale(key: int, code: str, note: str | None, price: str, n: int | None, sold: datetime) -> Any:
+    others = (
+        sold.date(),
+        sold.time(),
+        timedelta(hours=key),
+        UUID(int=KEY.int + key - 1),
+        key % 2,
+        {"a": key, "b": "x"},
+    )
+    return Sale(key, code, note, price, n, sold, *others)
+
+
+def ids(text: str, params: Any = None) -> Any:
+    return sql(f"SELECT id FROM sale WHERE {text} ORDER BY id", params)
+
+
+WAYS = {
+    "cursor": ids,
+    "raw": lambda text, params: sorted(
+        each.id for each in Sale.objects.raw(f"SELECT * FROM sale WHERE {text}", params)
+    ),
+    "extra": lambda text, params: sorted(
+        each.id for each in Sale.objects.extra(where=["id > 0", text], params=params)
+    ),
+    "RawSQL": lambda text, params: sorted(
+        each.id for each in Sale.objects.filter(RawSQL(text, params, models.BooleanField()))
+    ),
+}
+CONDITIONS = [
+    ("sold >= %s", [NOON]),
+    ("sold = %s", [NOON.astimezone(timezone(timedelta(hours=-5)))]),
+    ("sold <= %s", [date(2026, 1, 2)]),
+    ("sold IN (%s, '2026-01-01T13:00+01')", [date(2026, 1, 2)]),
+    ("%s = day", [MIDNIGHT]),
+    ("day BETWEEN %s AND '2026-01-02'", [NOON]),
+    ("clock = %s OR clock = '13:00'", [time(12)]),
+    ("span > %s", [timedelta(hours=2)]),
+    ("token = %s", [KEY]),
+    ("token IN (%s)", [str(KEY).upper()]),
+    (f"sale.token = '{KEY}'", []),
+    ("paid = 'true'", []),
+    ("coalesce(price, 0) > %s", [D(5)]),
+    ("abs(price) = %s", ["1.15"]),
+    ("facts = %s", ['{"b":"x", "a":1}']),
+    ("code LIKE %s", ["secret"]),
+    ("code NOT LIKE 's' || %s", ["%"]),
+    ("note LIKE %s", ["a\\_b"]),
+    ("note LIKE 'a*%%' OR note LIKE %s ESCAPE '\\'", ["%\\%"]),
+    ("lower(code) LIKE 'é%%'", []),
+    ("upper(code) = upper(%s)", ["émile"]),
+    ("code < 'f'", []),
+    ("n <> 4 AND 12 / (n - 4) < 0", []),
+    ("12 / n IS NULL", []),
+    ("id < 3 AND (SELECT sum(price) FROM sale WHERE id IN (2, 3)) = %s", [D("0.3")]),
+    ("id = (SELECT id FROM sale s ORDER BY n DESC, s.id LIMIT 1)", []),
+    ("id IN (SELECT id FROM sale ORDER BY code LIMIT 2)", []),
+    ("n / 3 = 1 AND n %% 2 = 0", []),
+]
+
+
+@pytest.mark.parametrize(("text", "params"), CONDITIONS)
+def test_a_condition_finds_postgresqls_rows_in_each_kind_of_raw_sql(
+    databases: Databases, text: str, params: Any
+) -> None:
+    for way in WAYS.values():
+        assert 0 < len(databases.same(lambda way=way: way(text, params)).value) < len(ROWS)
+
+
+@pytest.mark.parametrize(
+    ("text", "params"),
+    [
+        ("price / 4 > 2", []),
+        ("-price * 3 < 0", []),
+        ("n / %s > 0", [D(8)]),
+        ("round(coalesce(price, 0), 1) > 0", []),
+        ("(SELECT avg(p) FROM (SELECT price AS p FROM sale) s) > 0", []),
+        ("CASE WHEN paid THEN price END + 1 > 0", []),
+        ("day + 1 > %s", [date(2026, 1, 1)]),
+        ("sold - %s < sold", [timedelta(1)]),
+        ("day < sold", []),
+        ("n * 0.1 = 0.3", []),
+        ("CAST(sold AS date) = day", []),
+        ("CAST(price AS integer) = 3", []),
+        ("CAST(token AS text) LIKE '%%-%%'", []),
+        ("code || paid = 'zoefalse'", []),
+        ("facts ->> 'a' = '1'", []),
+        ("code LIKE 'a!%%' ESCAPE '!'", []),
+        ("code = (SELECT max(code) FROM sale)", []),
+        ("random() < 2", []),
+    ],
+)
+def test_what_sqlite_would_compute_otherwise_is_refused_unless_marked(
+    databases: Databases, text: str, params: Any
+) -> None:
+    for way in WAYS.values():
+        theirs, ours = databases.answers(lambda way=way: way(text, params))
+        assert theirs.error is None
+        assert isinstance(ours.error, NotSupportedError)
+        assert "/* sqlite */" in str(ours.error)
+        with as_default(databases.here):
+            way(f"{text} /* sqlite */", params)
+
+
+def test_a_division_by_zero_is_an_error(databases: Databases) -> None:
+    for text in ("id / (n - 4) = 0", "id % 0 = 0"):
+        assert databases.same(lambda text=text: ids(text)).text == "raises DataError"
+
+
+def test_marked_sql_has_sqlites_meaning_and_a_string_is_no_mark(databases: Databases) -> None:
+    with as_default(databases.here):
+        assert ids("/* sqlite */ code LIKE 'secret' AND price / 4 = 2") == [(1,)]
+        with pytest.raises(NotSupportedError):
+            ids("code <> '/* sqlite */' AND price / 4 = 2")
+
+
+def test_sql_that_was_chosen_for_sqlite_keeps_its_meaning(databases: Databases) -> None:
+    def search() -> Any:
+        with connection.cursor() as cursor:
+            operator = "ILIKE" if connection.vendor == "postgresql" else "LIKE"
+            cursor.execute(f"SELECT id FROM sale WHERE code {operator} 'secret' ORDER BY id")
+            return cursor.fetchall()
+
+    class Secret(models.Expression):
+        def as_postgresql(self, compiler: Any, _connection: Any) -> Any:
+            return compiler.compile(RawSQL("code ILIKE 'secret'", []))
+
+        def as_sqlite(self, compiler: Any, _connection: Any) -> Any:
+            return compiler.compile(RawSQL("code LIKE 'secret'", []))
+
+    assert databases.same(search).value == [[1], [2]]
+    assert databases.same(Sale.objects.filter(Secret(models.BooleanField())).count).value == 2
+
+
+def test_the_orms_sql_passes_through_wrappers_and_within_raw_sql(databases: Databases) -> None:
+    def commented(execute: Any, text: str, *others: Any) -> Any:
+        return execute(f"{text} /* view */", *others)
+
+    def ask() -> Any:
+        rows = Sale.objects.values("paid").annotate(x=Sum(F("price") * 3 / 4)).filter(x__gt=1).values_list("paid")
+        with connection.execute_wrapper(commented):
+            text, params = rows.query.sql_with_params()
+            return list(rows), sql(f"SELECT count(*) FROM ({text}) AS part", params)
+
+    assert databases.same(ask).error is None
+
+
+def test_a_raw_write_stores_what_the_orm_finds(databases: Databases) -> None:
+    def ask() -> Any:
+        columns = "id, code, price, sold, day, clock, span, token, paid, facts"
+        row = [D("1.50"), D("2.675"), NOON, NOON, time(1), timedelta(1), KEY, '{"b":1,"a":2}']
+        with rolled_back(), connection.cursor() as cursor:
+            insert = f"INSERT INTO sale ({columns}) VALUES (%s, %s, %s, %s, %s, %s, %s, %s, 'f', %s)"
+            cursor.executemany(insert, [[8, *row], [9, *row]])
+            cursor.execute("UPDATE sale SET sold = %(day)s, price = 1.005 WHERE id = 9", {"day": date(2026, 1, 2)})
+            found = Sale.objects.filter(id__gt=7, token=KEY, facts={"a": 2, "b": 1}).order_by("id")
+            return list(found.values_list()), found.get(sold=NOON, price="2.68").id, found.get(sold=MIDNIGHT).id
+
+    assert databases.same(ask).error is None
+
+
+def test_an_old_migration_runs_on_empty_tables_and_names_the_step_for_rows(databases: Databases) -> None:
+    halve = "UPDATE queries_row SET cost = cost / 2; UPDATE queries_row SET cost = cost / 2"
+    with as_default(databases.here), tables() as state:
+        cost = ops.AddField("Row", "cost", models.DecimalField(max_digits=5, decimal_places=2, null=True))
+        applied(state, cost, ops.RunSQL(halve))
+        sql("INSERT INTO queries_row (code, log_id, cost) VALUES ('a', 1, 10)")
+        with pytest.raises(NotSupportedError, match=r"/\* sqlite \*/ into the SQL"):
+            applied(state, ops.RunSQL(halve))
+        applied(state, ops.RunSQL(f"/* sqlite */ {halve}"))
+        assert sql("SELECT cost FROM queries_row") == [(2,)]
+
+
+# ---- random statements
+
+VALUES: dict[str, list[Any]] = {
+    "code": ["secret", "Secret", "f", "émile"],
+    "note": ["a_b", "a"],
+    "price": [D("0.30"), D(10), 2.67, 0, "0.1", D("1.005")],
+    "n": [4, 0, D("3.5")],
+    "sold": [NOON, MIDNIGHT.date(), "2026-01-02", "2026-01-01T07:00:00-05:00", MIDNIGHT.replace(tzinfo=None)],
+    "day": [NOON, MIDNIGHT, NOON.date(), "2026-01-02"],
+    "clock": [time(12), "12:00", "00:00:00.000005"],
+    "span": [timedelta(hours=2), "02:00:00"],
+    "token": [KEY, str(KEY), KEY.hex],
+    "paid": [True, "t", "false"],
+}
+FORMS = [
+    *["{}"] * 12,
+    *("coalesce({0}, {0})", "({})", "CASE WHEN id > 1 THEN {} END", "(SELECT s.{} FROM sale s WHERE s.id = 2)"),
+    *("{} / 4", "{} * 3", "{0} + {0}", "{} - 1", "-{}", "abs({})", "round({})", "lower({})", "upper({})"),
+    *("(SELECT sum({}) FROM sale)", "(SELECT min({}) FROM sale)", "(SELECT max({0}) FROM (SELECT {0} FROM sale) t)"),
+]
+
+
+def random_statement(chance: random.Random) -> tuple[str, list[Any]]:
+    params: list[Any] = []
+
+    def value(column: str) -> str:
+        found = chance.choice(VALUES[column])
+        if isinstance(found, str | D) and chance.random() < 0.4:
+            return f"'{found}'" if isinstance(found, str) else str(found)
+        params.append(found)
+        return "%s"
+
+    def condition() -> str:
+        column = chance.choice(list(VALUES))
+        operand = chance.choice(FORMS).format(column)
+        shape = chance.choice(["=", "<", "<=", ">", "<>", "IN", "NOT BETWEEN", "LIKE", "IS DISTINCT FROM"])
+        if shape == "LIKE":
+            params.append(chance.choice(["s%", "%e%", "a_b", "%\\%", "%-%", "_mile", "%.__", "t%", "%+00", "%\\\\%"]))
+            return f"{chance.choice(['{}', 'CAST({} AS text)', 'code || {}']).format(operand)} LIKE %s"
+        right = {"IN": "({}, {})", "NOT BETWEEN": "{} AND {}"}.get(shape, "{}")
+        return f"{operand} {shape} {right.format(*(value(column) for _ in range(right.count('{}'))))}"
+
+    column = chance.choice(list(VALUES))
+    if chance.random() < 0.25:
+        new = value(column) if chance.random() < 0.7 else chance.choice(FORMS[:-3]).format(column)
+        return f"UPDATE sale SET {column} = {new} WHERE {condition()}", params
+    where = chance.choice([" AND ", " OR NOT "]).join(condition() for _ in range(chance.randint(1, 2)))
+    order = chance.choice(FORMS).format(column) + chance.choice(["", " DESC", " NULLS FIRST"])
+    return f"SELECT id FROM sale WHERE {where} ORDER BY {order}, id", params
+
+
+def outcome(text: str, params: list[Any]) -> Any:
+    with rolled_back():
+        return sql(text, params) or list(Sale.objects.order_by("id").values_list())
+
+
+def test_a_random_statement_gets_the_same_answer_or_a_refusal(databases: Databases) -> None:
+    chance = random.Random(choose_seed())
+    counts: Counter[str] = Counter()
+    wrong: list[tuple[str, Any, Answer, Answer]] = []
+    for _ in range(800):
+        text, params = random_statement(chance)
+        theirs, ours = databases.answers(lambda text=text, params=params: outcome(text, params))
+        if theirs.error is None:  # SQLite has no static types, and may answer what PostgreSQL rejects
+            is_refused = isinstance(ours.error, NotSupportedError)
+            counts["refused" if is_refused else "answered"] += 1
+            wrong += [] if is_refused or ours == theirs else [(text, params, theirs, ours)]
+    assert not wrong, "\n".join(map(str, wrong[:12]))
+    assert counts["answered"] > 2 * counts["refused"] > 0
+
+
+# ---- a lock in a write's subquery
+
+
+def locked_for_others(database: Any) -> list[int]:
+    """Return the ids of the rows that another connection cannot lock."""
+    free: list[int] = []
+
+    def look() -> None:
+        other = database.copy()
+        with as_default(other), transaction.atomic():
+            free.extend(Sale.objects.select_for_update(skip_locked=True).values_list("id", flat=True))
+        other.close()
+
+    thread = threading.Thread(target=look)
+    thread.start()
+    thread.join()
+    return sorted(set(range(1, len(ROWS) + 1)) - set(free))
+
+
+@pytest.mark.parametrize(
+    ("write", "locked"),
+    [
+        (
+            lambda rows: Sale.objects.filter(id=2, paid=False, id__lt=rows.filter(id=3).values("id")).update(n=1),
+            [2, 3],
+        ),
+        (lambda rows: Sale.objects.filter(n__in=rows.filter(code="adam").values("n"), id=1).delete()[0], [1, 5]),
+        (lambda rows: Sale.objects.filter(id__in=rows.order_by("-id")[:2]).update(note="x"), [4, 5]),
+        (lambda rows: Sale.objects.filter(id=1).update(sold=rows.filter(id=3).values("sold")), [1, 3]),
+        (lambda rows: Sale.objects.filter(id__in=rows.filter(id=77)).update(n=1), []),
+    ],
+)
+def test_a_writes_subquery_locks_its_rows(databases: Databases, write: Any, locked: list[int]) -> None:
+    def ask(database: Any) -> Any:
+        with as_default(database), rolled_back():
+            count = write(Sale.objects.select_for_update())
+            return locked_for_others(database), count, list(Sale.objects.order_by("id").values_list())
+
+    theirs, ours = map(ask, databases)
+    assert ours == theirs
+    assert ours[0] == locked
+
+
+def test_a_lock_that_a_writes_subquery_cannot_take_is_refused(databases: Databases) -> None:
+    rows = Sale.objects.select_for_update()
+    with as_default(databases.here):
+        with pytest.raises(NotSupportedError, match="Lock the rows first"), transaction.atomic():
+            Sale.objects.filter(Exists(rows.filter(n=OuterRef("id")))).update(n=1)
+        with pytest.raises(TransactionManagementError):
+            Sale.objects.filter(id__in=rows).update(n=1)
