@@ -64,29 +64,15 @@ REFUSED = [
     ("(SELECT 1) UNION (SELECT 2)", "SQLite's syntax", "SELECT 1 UNION SELECT 2 ORDER BY 1"),
 ]
 MISREAD = [
-    (
-        "SELECT count(*) FROM sale WHERE DATE_TRUNC ('month', day) = '2020-01-01'",
-        "equals no date",
-        "SELECT count(*) FROM sale WHERE date(date_trunc('month', day)) = '2020-01-01'",
-    ),
-    ("SELECT count(*) FROM sale WHERE day >= date_trunc('day', day)", "equals no date", None),
+    ("SELECT count(*) FROM sale WHERE day >= date_trunc('day', day)", "/* sqlite */", None),
     ("SELECT date(date_trunc('month', day)) FROM sale", "gives text", None),
-    ("SELECT id FROM sale WHERE paid = 'true'", "without quotes", "SELECT id FROM sale WHERE paid = TRUE"),
-    ("SELECT id FROM sale AS s WHERE s.paid='t'", "without quotes", None),
-    ("SELECT id FROM sale WHERE name LIKE 'z%'", "ignores case", None),
-    ("SELECT lower(name) FROM sale", "ASCII", None),
+    ("SELECT coalesce(nullif(paid, paid), 'true') FROM sale", "without quotes", None),
     ("SELECT CAST('2020-01-02' AS date)", "gives a number", None),
     ("SELECT day + 1 FROM sale", "Dates are text", None),
     ("SELECT id, max(day) FROM sale GROUP BY id", "as text", None),
     ("SELECT price / 4 > 2 FROM sale", "decimals", None),
-    (f"SELECT id FROM sale WHERE key = '{KEY}'", "hyphens", None),
     ("SELECT abs(random() * 1) < 1", "rand()", None),
-    ("SELECT id FROM sale ORDER BY rank", "NULLS LAST", "SELECT id FROM sale ORDER BY rank NULLS LAST"),
-    (
-        "SELECT id FROM sale ORDER BY rank DESC LIMIT 1",
-        "NULLS FIRST",
-        "SELECT id FROM sale ORDER BY rank DESC NULLS FIRST LIMIT 1",
-    ),
+    ("SELECT name || paid FROM sale", "/* sqlite */", None),
 ]
 FINE = [
     "SELECT id FROM sale WHERE name = 'true' OR name = 'a::b ILIKE now() -- ;' ORDER BY id",
@@ -98,7 +84,12 @@ FINE = [
     "SELECT CAST(id AS varchar(10)), row_number() OVER (ORDER BY id) FROM sale WHERE id IN (1, 2) ORDER BY id",
     "SELECT split_part(name, 'o', 1), char_length(name) FROM sale WHERE paid = '1'",
     "CREATE INDEX by_name ON sale(name)",
-    "SELECT id FROM sale WHERE name LIKE '%1%'",
+    "SELECT id FROM sale WHERE name LIKE '%1%' OR name LIKE 'z%'",
+    "SELECT id FROM sale AS s WHERE paid = 'true' AND s.paid='t'",
+    "SELECT lower(name) FROM sale ORDER BY rank",
+    "SELECT count(*) FROM sale WHERE DATE_TRUNC ('month', day) = '2020-01-01'",
+    f"SELECT id FROM sale WHERE key = '{KEY}' ORDER BY rank DESC LIMIT 1",
+    "SELECT id / 4 FROM sale WHERE price * 2 = 20 /* sqlite */",
 ]
 
 
@@ -162,7 +153,6 @@ def test_every_rule_applies_to_some_statement(judge):
     others = [
         "SELECT tags[1] FROM post",
         "CREATE TABLE post (id SERIAL)",
-        "SELECT id FROM sale ORDER BY paid, name",
         "SELECT name COLLATE {language} FROM sale",
     ]
     statements = [sql for sql, *_ in REFUSED + MISREAD] + others

@@ -28,7 +28,7 @@ from .migrating import applied, sql, tables
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 MIDNIGHT = datetime(2026, 1, 2, tzinfo=UTC)
 KEY = UUID("abcdef00-0000-4000-8000-000000000001")
-Sale = model_of(
+Deal = model_of(
     {
         "code": models.CharField(max_length=12),
         "note": models.TextField(null=True),
@@ -42,7 +42,7 @@ Sale = model_of(
         "paid": models.BooleanField(),
         "facts": models.JSONField(),
     },
-    db_table="sale",
+    db_table="deal",
 )
 ROWS = [
     ("Secret", "a_b", "10.00", 4, NOON),
@@ -57,20 +57,20 @@ ROWS = [
 def databases() -> Iterator[Databases]:
     """Both databases, with the rows of an installed model."""
     with running_databases("en_US") as running:
-        apps.register_model("queries", Sale)
+        apps.register_model("queries", Deal)
         try:
             for each in running:
                 with as_default(each):
                     with each.schema_editor() as editor:
-                        editor.create_model(Sale)
-                    Sale.objects.bulk_create(_sale(key, *row) for key, row in enumerate(ROWS, start=1))
+                        editor.create_model(Deal)
+                    Deal.objects.bulk_create(_deal(key, *row) for key, row in enumerate(ROWS, start=1))
             yield running
         finally:
-            del apps.all_models["queries"][Sale._meta.model_name]
+            del apps.all_models["queries"][Deal._meta.model_name]
             apps.clear_cache()
 
 
-def _sale(key: int, code: str, note: str | None, price: str, n: int | None, sold: datetime) -> Any:
+def _deal(key: int, code: str, note: str | None, price: str, n: int | None, sold: datetime) -> Any:
     others = (
         sold.date(),
         sold.time(),
@@ -79,23 +79,23 @@ def _sale(key: int, code: str, note: str | None, price: str, n: int | None, sold
         key % 2,
         {"a": key, "b": "x"},
     )
-    return Sale(key, code, note, price, n, sold, *others)
+    return Deal(key, code, note, price, n, sold, *others)
 
 
 def ids(text: str, params: Any = None) -> Any:
-    return sql(f"SELECT id FROM sale WHERE {text} ORDER BY id", params)
+    return sql(f"SELECT id FROM deal WHERE {text} ORDER BY id", params)
 
 
 WAYS = {
     "cursor": ids,
     "raw": lambda text, params: sorted(
-        each.id for each in Sale.objects.raw(f"SELECT * FROM sale WHERE {text}", params)
+        each.id for each in Deal.objects.raw(f"SELECT * FROM deal WHERE {text}", params)
     ),
     "extra": lambda text, params: sorted(
-        each.id for each in Sale.objects.extra(where=["id > 0", text], params=params)
+        each.id for each in Deal.objects.extra(where=["id > 0", text], params=params)
     ),
     "RawSQL": lambda text, params: sorted(
-        each.id for each in Sale.objects.filter(RawSQL(text, params, models.BooleanField()))
+        each.id for each in Deal.objects.filter(RawSQL(text, params, models.BooleanField()))
     ),
 }
 CONDITIONS = [
@@ -109,7 +109,7 @@ CONDITIONS = [
     ("span > %s", [timedelta(hours=2)]),
     ("token = %s", [KEY]),
     ("token IN (%s)", [str(KEY).upper()]),
-    (f"sale.token = '{KEY}'", []),
+    (f"deal.token = '{KEY}'", []),
     ("paid = 'true'", []),
     ("coalesce(price, 0) > %s", [D(5)]),
     ("abs(price) = %s", ["1.15"]),
@@ -121,11 +121,12 @@ CONDITIONS = [
     ("lower(code) LIKE 'é%%'", []),
     ("upper(code) = upper(%s)", ["émile"]),
     ("code < 'f'", []),
+    ("CAST(code AS varchar(2)) = 'zo'", []),
     ("n <> 4 AND 12 / (n - 4) < 0", []),
     ("12 / n IS NULL", []),
-    ("id < 3 AND (SELECT sum(price) FROM sale WHERE id IN (2, 3)) = %s", [D("0.3")]),
-    ("id = (SELECT id FROM sale s ORDER BY n DESC, s.id LIMIT 1)", []),
-    ("id IN (SELECT id FROM sale ORDER BY code LIMIT 2)", []),
+    ("id < 3 AND (SELECT sum(price) FROM deal WHERE id IN (2, 3)) = %s", [D("0.3")]),
+    ("id = (SELECT id FROM deal s ORDER BY n DESC, s.id LIMIT 1)", []),
+    ("id IN (SELECT id FROM deal ORDER BY code LIMIT 2)", []),
     ("n / 3 = 1 AND n %% 2 = 0", []),
 ]
 
@@ -145,7 +146,7 @@ def test_a_condition_finds_postgresqls_rows_in_each_kind_of_raw_sql(
         ("-price * 3 < 0", []),
         ("n / %s > 0", [D(8)]),
         ("round(coalesce(price, 0), 1) > 0", []),
-        ("(SELECT avg(p) FROM (SELECT price AS p FROM sale) s) > 0", []),
+        ("(SELECT avg(p) FROM (SELECT price AS p FROM deal) s) > 0", []),
         ("CASE WHEN paid THEN price END + 1 > 0", []),
         ("day + 1 > %s", [date(2026, 1, 1)]),
         ("sold - %s < sold", [timedelta(1)]),
@@ -157,7 +158,7 @@ def test_a_condition_finds_postgresqls_rows_in_each_kind_of_raw_sql(
         ("code || paid = 'zoefalse'", []),
         ("facts ->> 'a' = '1'", []),
         ("code LIKE 'a!%%' ESCAPE '!'", []),
-        ("code = (SELECT max(code) FROM sale)", []),
+        ("code = (SELECT max(code) FROM deal)", []),
         ("random() < 2", []),
     ],
 )
@@ -189,7 +190,7 @@ def test_sql_that_was_chosen_for_sqlite_keeps_its_meaning(databases: Databases) 
     def search() -> Any:
         with connection.cursor() as cursor:
             operator = "ILIKE" if connection.vendor == "postgresql" else "LIKE"
-            cursor.execute(f"SELECT id FROM sale WHERE code {operator} 'secret' ORDER BY id")
+            cursor.execute(f"SELECT id FROM deal WHERE code {operator} 'secret' ORDER BY id")
             return cursor.fetchall()
 
     class Secret(models.Expression):
@@ -200,7 +201,7 @@ def test_sql_that_was_chosen_for_sqlite_keeps_its_meaning(databases: Databases) 
             return compiler.compile(RawSQL("code LIKE 'secret'", []))
 
     assert databases.same(search).value == [[1], [2]]
-    assert databases.same(Sale.objects.filter(Secret(models.BooleanField())).count).value == 2
+    assert databases.same(Deal.objects.filter(Secret(models.BooleanField())).count).value == 2
 
 
 def test_the_orms_sql_passes_through_wrappers_and_within_raw_sql(databases: Databases) -> None:
@@ -208,7 +209,7 @@ def test_the_orms_sql_passes_through_wrappers_and_within_raw_sql(databases: Data
         return execute(f"{text} /* view */", *others)
 
     def ask() -> Any:
-        rows = Sale.objects.values("paid").annotate(x=Sum(F("price") * 3 / 4)).filter(x__gt=1).values_list("paid")
+        rows = Deal.objects.values("paid").annotate(x=Sum(F("price") * 3 / 4)).filter(x__gt=1).values_list("paid")
         with connection.execute_wrapper(commented):
             text, params = rows.query.sql_with_params()
             return list(rows), sql(f"SELECT count(*) FROM ({text}) AS part", params)
@@ -221,10 +222,10 @@ def test_a_raw_write_stores_what_the_orm_finds(databases: Databases) -> None:
         columns = "id, code, price, sold, day, clock, span, token, paid, facts"
         row = [D("1.50"), D("2.675"), NOON, NOON, time(1), timedelta(1), KEY, '{"b":1,"a":2}']
         with rolled_back(), connection.cursor() as cursor:
-            insert = f"INSERT INTO sale ({columns}) VALUES (%s, %s, %s, %s, %s, %s, %s, %s, 'f', %s)"
+            insert = f"INSERT INTO deal ({columns}) VALUES (%s, %s, %s, %s, %s, %s, %s, %s, 'f', %s)"
             cursor.executemany(insert, [[8, *row], [9, *row]])
-            cursor.execute("UPDATE sale SET sold = %(day)s, price = 1.005 WHERE id = 9", {"day": date(2026, 1, 2)})
-            found = Sale.objects.filter(id__gt=7, token=KEY, facts={"a": 2, "b": 1}).order_by("id")
+            cursor.execute("UPDATE deal SET sold = %(day)s, price = 1.005 WHERE id = 9", {"day": date(2026, 1, 2)})
+            found = Deal.objects.filter(id__gt=7, token=KEY, facts={"a": 2, "b": 1}).order_by("id")
             return list(found.values_list()), found.get(sold=NOON, price="2.68").id, found.get(sold=MIDNIGHT).id
 
     assert databases.same(ask).error is None
@@ -258,9 +259,9 @@ VALUES: dict[str, list[Any]] = {
 }
 FORMS = [
     *["{}"] * 12,
-    *("coalesce({0}, {0})", "({})", "CASE WHEN id > 1 THEN {} END", "(SELECT s.{} FROM sale s WHERE s.id = 2)"),
+    *("coalesce({0}, {0})", "({})", "CASE WHEN id > 1 THEN {} END", "(SELECT s.{} FROM deal s WHERE s.id = 2)"),
     *("{} / 4", "{} * 3", "{0} + {0}", "{} - 1", "-{}", "abs({})", "round({})", "lower({})", "upper({})"),
-    *("(SELECT sum({}) FROM sale)", "(SELECT min({}) FROM sale)", "(SELECT max({0}) FROM (SELECT {0} FROM sale) t)"),
+    *("(SELECT sum({}) FROM deal)", "(SELECT min({}) FROM deal)", "(SELECT max({0}) FROM (SELECT {0} FROM deal) t)"),
 ]
 
 
@@ -287,15 +288,15 @@ def random_statement(chance: random.Random) -> tuple[str, list[Any]]:
     column = chance.choice(list(VALUES))
     if chance.random() < 0.25:
         new = value(column) if chance.random() < 0.7 else chance.choice(FORMS[:-3]).format(column)
-        return f"UPDATE sale SET {column} = {new} WHERE {condition()}", params
+        return f"UPDATE deal SET {column} = {new} WHERE {condition()}", params
     where = chance.choice([" AND ", " OR NOT "]).join(condition() for _ in range(chance.randint(1, 2)))
     order = chance.choice(FORMS).format(column) + chance.choice(["", " DESC", " NULLS FIRST"])
-    return f"SELECT id FROM sale WHERE {where} ORDER BY {order}, id", params
+    return f"SELECT id FROM deal WHERE {where} ORDER BY {order}, id", params
 
 
 def outcome(text: str, params: list[Any]) -> Any:
     with rolled_back():
-        return sql(text, params) or list(Sale.objects.order_by("id").values_list())
+        return sql(text, params) or list(Deal.objects.order_by("id").values_list())
 
 
 def test_a_random_statement_gets_the_same_answer_or_a_refusal(databases: Databases) -> None:
@@ -323,7 +324,7 @@ def locked_for_others(database: Any) -> list[int]:
     def look() -> None:
         other = database.copy()
         with as_default(other), transaction.atomic():
-            free.extend(Sale.objects.select_for_update(skip_locked=True).values_list("id", flat=True))
+            free.extend(Deal.objects.select_for_update(skip_locked=True).values_list("id", flat=True))
         other.close()
 
     thread = threading.Thread(target=look)
@@ -336,20 +337,20 @@ def locked_for_others(database: Any) -> list[int]:
     ("write", "locked"),
     [
         (
-            lambda rows: Sale.objects.filter(id=2, paid=False, id__lt=rows.filter(id=3).values("id")).update(n=1),
+            lambda rows: Deal.objects.filter(id=2, paid=False, id__lt=rows.filter(id=3).values("id")).update(n=1),
             [2, 3],
         ),
-        (lambda rows: Sale.objects.filter(n__in=rows.filter(code="adam").values("n"), id=1).delete()[0], [1, 5]),
-        (lambda rows: Sale.objects.filter(id__in=rows.order_by("-id")[:2]).update(note="x"), [4, 5]),
-        (lambda rows: Sale.objects.filter(id=1).update(sold=rows.filter(id=3).values("sold")), [1, 3]),
-        (lambda rows: Sale.objects.filter(id__in=rows.filter(id=77)).update(n=1), []),
+        (lambda rows: Deal.objects.filter(n__in=rows.filter(code="adam").values("n"), id=1).delete()[0], [1, 5]),
+        (lambda rows: Deal.objects.filter(id__in=rows.order_by("-id")[:2]).update(note="x"), [4, 5]),
+        (lambda rows: Deal.objects.filter(id=1).update(sold=rows.filter(id=3).values("sold")), [1, 3]),
+        (lambda rows: Deal.objects.filter(id__in=rows.filter(id=77)).update(n=1), []),
     ],
 )
 def test_a_writes_subquery_locks_its_rows(databases: Databases, write: Any, locked: list[int]) -> None:
     def ask(database: Any) -> Any:
         with as_default(database), rolled_back():
-            count = write(Sale.objects.select_for_update())
-            return locked_for_others(database), count, list(Sale.objects.order_by("id").values_list())
+            count = write(Deal.objects.select_for_update())
+            return locked_for_others(database), count, list(Deal.objects.order_by("id").values_list())
 
     theirs, ours = map(ask, databases)
     assert ours == theirs
@@ -357,9 +358,9 @@ def test_a_writes_subquery_locks_its_rows(databases: Databases, write: Any, lock
 
 
 def test_a_lock_that_a_writes_subquery_cannot_take_is_refused(databases: Databases) -> None:
-    rows = Sale.objects.select_for_update()
+    rows = Deal.objects.select_for_update()
     with as_default(databases.here):
         with pytest.raises(NotSupportedError, match="Lock the rows first"), transaction.atomic():
-            Sale.objects.filter(Exists(rows.filter(n=OuterRef("id")))).update(n=1)
+            Deal.objects.filter(Exists(rows.filter(n=OuterRef("id")))).update(n=1)
         with pytest.raises(TransactionManagementError):
-            Sale.objects.filter(id__in=rows).update(n=1)
+            Deal.objects.filter(id__in=rows).update(n=1)

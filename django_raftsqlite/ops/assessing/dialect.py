@@ -17,6 +17,9 @@ import apsw
 from django.apps import apps
 
 from ...backend.functions import everyday
+from ...backend.postgresql.raw.entry import is_sqlites
+from ...backend.postgresql.raw.refusal import MARK, RefusedSql, is_marked
+from ...backend.postgresql.raw.review import Review
 from ...core.common.unhooked import UnhookedConnection
 from ...core.exceptions import ProgrammingError
 from ...core.sqlite import text as sql_text
@@ -27,7 +30,7 @@ from .raw_sql import HOLE, RawSql, Shape, expression_classes
 class Rule(NamedTuple):
     """A pattern for a statement's outline, and what to write instead.
 
-    ``silent`` says that SQLite gives no error, but may give another answer.
+    ``silent`` says that SQLite itself gives no error, but may give another answer.
     """
 
     pattern: str
@@ -35,9 +38,6 @@ class Rule(NamedTuple):
     silent: bool = False
 
 
-_COLUMN: Final = r"(?:\w+\.)?"
-_ORDER: Final = rf"\bORDER BY (?:[\w. ]+,)* ?{_COLUMN}"
-_COMPARED: Final = r" ?(?:=|<>|!=) ?"
 RULES: Final = (
     Rule(r":: ?[a-z]", "Write CAST(x AS text) for x::text, date(x) for x::date, and drop other casts."),
     Rule(r"\bUPDATE (?!OR |SET )[\w.]+ (?!AS |SET )\w+ SET\b", "Write AS before the alias: UPDATE table AS t SET."),
@@ -80,18 +80,8 @@ RULES: Final = (
         "Write the logic in Python, or as a trigger in SQLite's syntax.",
     ),
     Rule(
-        rf"(?<!__text__ = )(?<!__text__=)'(?:true|false)'|__bool__(?:{_COMPARED}| IN ?\()'a'",
-        "Write TRUE or FALSE without quotes: a quoted 'true' is text, which equals no boolean and is read as False.",
-        silent=True,
-    ),
-    Rule(
-        r"\bLIKE (?!'')",
-        "LIKE ignores case here, and needs ESCAPE for a backslash. Use GLOB or the ORM.",
-        silent=True,
-    ),
-    Rule(
-        r"\b(?:upper|lower) ?\(",
-        "upper() and lower() change only ASCII letters here. Use Django's Upper, Lower or iexact.",
+        r"(?<!__(?:text|bool)__ = )(?<!__(?:text|bool)__=)'(?:true|false)'",
+        "Write TRUE or FALSE without quotes. Unless a column of booleans is beside it, a quoted 'true' is text.",
         silent=True,
     ),
     Rule(
@@ -105,7 +95,7 @@ RULES: Final = (
         silent=True,
     ),
     Rule(
-        r"__decimal__\w*\)? ?[*/]|[*/] ?(?:\w+\.)?\w*__decimal__|\b(?:sum|avg|round) ?\((?:\w+\.)?\w*__decimal__",
+        r"__decimal__\w*\)? ?[*/]|[*/] ?(?:\w+\.)?\w*__decimal__|\b(?:avg|round) ?\((?:\w+\.)?\w*__decimal__",
         "Raw SQL computes decimals as floats or integers, so 10.00 / 4 is 2. Use Django's expressions.",
         silent=True,
     ),
@@ -115,12 +105,10 @@ RULES: Final = (
         silent=True,
     ),
     Rule(
-        r"(?<!\bdate\()\bdate_trunc ?\(|^(?: |SELECT (?:(?! FROM ).)*?)\bdate_trunc ?\(",
-        "date_trunc() gives text here, such as '2026-03-01 00:00:00', which equals no date or aware datetime. Use "
-        "Django's Trunc, or compare date(date_trunc(...)) with a date.",
+        r"^(?: |SELECT (?:(?! FROM ).)*?)\bdate_trunc ?\(",
+        "date_trunc() gives text here, such as '2026-03-01 00:00:00'. Parse it, or use Django's Trunc.",
         silent=True,
     ),
-    Rule(r"'uuid'", "A UUID is stored as 32 digits here. Write it without hyphens.", silent=True),
     Rule(r"\brandom\(\) ?[-+*/<>]", "random() gives a 64-bit integer here. Write rand().", silent=True),
     Rule(
         r"^(?:CREATE|ALTER) .*(?:[(,] ?| ADD (?:COLUMN )?+(?:IF NOT EXISTS )?+)(?!CONSTRAINT \w+ [A-Z ]+\()"
@@ -128,18 +116,8 @@ RULES: Final = (
         "SERIAL gives no numbers here. Write integer PRIMARY KEY AUTOINCREMENT, in CREATE TABLE.",
         silent=True,
     ),
-    Rule(
-        rf"{_ORDER}__null__\w*(?: ASC| DESC)?(?! ?\w* NULLS)(?: ?[,);]| LIMIT|$)",
-        "NULL sorts first here. Write NULLS LAST, or DESC NULLS FIRST.",
-        silent=True,
-    ),
-    Rule(
-        rf"{_ORDER}\w*__text__",
-        'Raw SQL sorts text by code points: "Zoe" before "adam". Use order_by().',
-        silent=True,
-    ),
 )
-"""An outline has `__bool__`, `__date__`, `__decimal__` or `__text__` for a column, after `__null__` if nullable."""
+"""An outline has `__bool__`, `__date__`, `__decimal__` or `__text__` for a column."""
 
 _KINDS: Final = {
     "BooleanField": "__bool__",
@@ -184,6 +162,7 @@ class Dialect:
 
     def __init__(self, registrars: Iterable[Registrar], *, postgresql: bool) -> None:
         self._rules = [(re.compile(each.pattern, re.I), each) for each in RULES if postgresql or not each.silent]
+        self._postgresql = postgresql
         self._connection = UnhookedConnection(":memory:")
         self._projects = register(self._connection, registrars)[0].foreign
         self._fields: dict[str, dict[str, Any]] = defaultdict(dict)
@@ -211,8 +190,25 @@ class Dialect:
             position = text.index(statement, position)
             lines = text.count("\n", 0, position + next(sql_text.located_tokens(statement), (0,))[0])
             position += len(statement)
-            if verdict := self._judge(sql_text.without_comments(statement).strip(), sql.shape, is_old=is_old):
+            code = sql_text.without_comments(statement).strip()
+            verdict = self._judge(code, sql.shape, is_old=is_old)
+            if verdict is None or not verdict[2]:
+                verdict = None if is_marked(sql.text) else self._reviewed(code, sql.shape, verdict)
+            if verdict:
                 yield Verdict(statement, lines, *verdict)
+
+    def _reviewed(
+        self, sql: str, shape: Shape, verdict: tuple[str, list[str], bool] | None
+    ) -> tuple[str, list[str], bool] | None:
+        """Return the backend's refusal of SQL that SQLite accepts, or else the given verdict."""
+        if not self._postgresql or shape is Shape.TEMPLATE or (shape is Shape.STATEMENTS and is_sqlites(sql)):
+            return verdict
+        try:
+            Review(sql, lambda name: self._fields.get(name, {}), {}, has_parameters=False, collates=True)
+        except RefusedSql as error:
+            advice = [*(verdict[1] if verdict else ()), f"Use the ORM, or accept SQLite's answer with the comment {MARK}."]
+            return f"The backend refuses `{_shown(sql)}`, because it has {error.what}", advice, True
+        return verdict
 
     def _judge(self, sql: str, shape: Shape, *, is_old: bool) -> tuple[str, list[str], bool] | None:
         found = self._matching_rules(sql, shape)
@@ -291,7 +287,7 @@ class Dialect:
         for table in names & self.tables:
             for column in names & self._fields[table].keys():
                 field = self._fields[table][column]
-                kinds[column].add("__null__" * field.null + _KINDS.get(field.get_internal_type(), ""))
+                kinds[column].add(_KINDS.get(field.get_internal_type(), ""))
         parts = []
         end = 0
         for start, token in sql_text.located_tokens(sql):
@@ -324,9 +320,7 @@ def _as_sqlite_takes_it(found: re.Match[str]) -> str:
 def _outline_of_string(text: str) -> str:
     if text.lower() in {"true", "false"}:
         return f"'{text}'"
-    if re.fullmatch(r"(?i)[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}", text):
-        return "'uuid'"
-    return "'$'" if text.startswith("$") else "'a'" if re.search(r"[^\W\d_]|\\", text) else "''"
+    return "'$'" if text.startswith("$") else "''"
 
 
 def _calls(sql: str) -> Iterator[tuple[str, int | None]]:

@@ -60,7 +60,7 @@ def as_it_is(sql: str) -> Prepared:
 
 def statement(sql: str, connection: Any, *, has_parameters: bool) -> Prepared:
     """Prepare a cursor's statement. Raise RefusedSql."""
-    if not isinstance(sql, str) or _is_sqlites(sql):  # the driver reports what is no text
+    if not isinstance(sql, str) or is_sqlites(sql):  # the driver reports what is no text
         return as_it_is(sql)
     if not is_migrating(connection):
         return _prepared(sql, connection, (), has_parameters)
@@ -84,7 +84,7 @@ def expression(sql: str, connection: Any, query: Any) -> Prepared:
 
 
 @cached_if_short(2048)
-def _is_sqlites(sql: str) -> bool:
+def is_sqlites(sql: str) -> bool:
     """Return whether a statement says that it is SQLite's, or can have no meaning on PostgreSQL."""
     if traits(sql).verb not in QUERIES | {"CREATE", "ALTER", "EXPLAIN"}:
         return True

@@ -13,16 +13,20 @@ MARK: Final = "/* sqlite */"
 
 
 class RefusedSql(NotSupportedError):
-    """Raw SQL for which SQLite would silently give another answer than PostgreSQL."""
+    """Raw SQL for which SQLite would silently give another answer than PostgreSQL, because it has ``what``."""
+
+    what = ""
 
 
 def refused(sql: str, what: str) -> RefusedSql:
     """Return the error for raw SQL that has something."""
-    return RefusedSql(
+    error = RefusedSql(
         f"This raw SQL could get another answer than on PostgreSQL, because it has {what}: {shortened(sql)}\n"
         f"Use the ORM's expressions. Or, if SQLite's answer is right for you, put the comment {MARK} into the SQL. "
         "You may add it to a migration that has already run."
     )
+    error.what = what
+    return error
 
 
 @cached_if_short(2048)

@@ -47,6 +47,7 @@ _CONVERTED: Final = frozenset(
 _EQUALITIES: Final = frozenset(("=", "==", "<>", "!=", "is", "in"))
 _ORDERS: Final = frozenset(("<", "<=", ">", ">=", "between"))
 _AFTER_ORDER: Final = ("limit", "offset", "for", ";")
+_BEFORE_NAMES: Final = frozenset(("add", "column", "constraint", "drop", "index", "references", "rename", "to", "view"))
 _FRAMES: Final = frozenset(("rows", "range", "groups"))
 _DIVISOR: Final = "nullif(ifnull(nullif(ifnull({}, ''), 0), pg1_float(1, '/', 0)), '')"
 """A divisor that raises DataError if it is zero. It stands only once, since it may have parameters."""
@@ -147,17 +148,20 @@ class Review:
         if call.text in {"lower", "upper"} and re.match(r"(?i)(low|upp)er", self._sql[call.start : call.end]):
             self.edits.append((call.start, call.start + len(call.text), f"pg1_{call.text}"))
         elif call.text == "cast" and arguments:
-            self._cast(call.parts[0].parts, arguments[0][1])
+            self._cast(call, arguments[0][1])
         elif call.text in {"min", "max"} and any(self._is_collated(*each) for each in arguments):
             raise refused(self._sql, f"{call.text}() of a text, which SQLite compares by code points")
         for argument, inner in arguments if call.text in _REFUSED_ARGUMENTS else ():
             self._refuse(argument, inner, _REFUSED_ARGUMENTS[call.text], f"{call.text}()")
 
-    def _cast(self, nodes: list[Node], scope: Scope) -> None:
+    def _cast(self, call: Node, scope: Scope) -> None:
+        nodes = call.parts[0].parts
         target = next((at(nodes, place + 1) for place, node in enumerate(nodes) if node.word == "as"), None)
         if target is None:
             return
-        if target.kind != "name" or target.text not in _CASTS:
+        if (target.kind, target.text) == ("call", "varchar"):
+            self._surround(call, f"substr({{}}, 1, {at(target.parts[0].parts, 0).text})")
+        elif target.kind != "name" or target.text not in _CASTS:
             raise refused(self._sql, f"a cast to {self._sql[target.start : target.end]}, a type that SQLite lacks")
         if at(nodes, 1).word == "as":
             self._refuse(nodes[0], scope, _CASTS[target.text], f"a cast to {target.text}")
@@ -165,8 +169,8 @@ class Review:
     def _name(self, node: Node, before: Node) -> None:
         if self._sql[node.start] == "[" and before.is_operand and before.end == node.start:
             raise refused(self._sql, "a subscript, which SQLite takes for a name")
-        is_type = self._defines and before.kind == "name" and before.text not in {"add", "column", "drop", "to"}
-        if is_type and re.fullmatch(r"(big|small)?serial", node.text) and before.text not in {"rename", "index"}:
+        is_type = self._defines and before.kind == "name" and before.text not in _BEFORE_NAMES
+        if is_type and re.fullmatch(r"(big|small)?serial[248]?", node.text):
             raise refused(self._sql, f"the type {node.text}, which gives no numbers here")
 
     def _like(self, nodes: list[Node]) -> None:
