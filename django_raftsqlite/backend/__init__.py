@@ -8,5 +8,6 @@
   ``lossless`` borrows those of its translations without which SQLite would lose a value.
 - ``consistency`` has the read levels, ``tokens`` the sessions' tokens, and ``retrying`` repeats a transaction.
 - ``locking_subqueries`` takes the row locks that a write's subquery asks for.
+- ``raw_refusal`` has the error for raw SQL that SQLite would compute in another way, and the comment that allows it.
 - ``gateway`` is the services' only way to the core.
 """

@@ -18,7 +18,7 @@ from django_raftsqlite.backend.migrating.in_place import FILLED_ROWS
 from .databases import Databases, as_default
 from .migrating import TRIGGER, WIDEN, applied, sql, tables, text
 
-INDEX = "CREATE UNIQUE INDEX one_code ON queries_row (lower(code), log_id) WHERE code LIKE 'a%'"
+INDEX = "CREATE UNIQUE INDEX one_code ON queries_row (lower(code), log_id) WHERE lower(code) LIKE 'a%'"
 
 
 @pytest.fixture

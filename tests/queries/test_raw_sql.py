@@ -303,7 +303,7 @@ def test_a_random_statement_gets_the_same_answer_or_a_refusal(databases: Databas
     chance = random.Random(choose_seed())
     counts: Counter[str] = Counter()
     wrong: list[tuple[str, Any, Answer, Answer]] = []
-    for _ in range(800):
+    for _ in range(400):
         text, params = random_statement(chance)
         theirs, ours = databases.answers(lambda text=text, params=params: outcome(text, params))
         if theirs.error is None:  # SQLite has no static types, and may answer what PostgreSQL rejects

@@ -18,7 +18,7 @@ from django.db.models.query import RawModelIterable
 
 from ...core.sqlite.text import is_blank, outer_tokens, quoted, shortened, tokens, traits, without_comments
 from ...core.sqlite.text import statements as statements_of
-from ..postgresql.raw.refusal import RefusedSql
+from ..raw_refusal import RefusedSql
 from .advice import OPTION, callers, inform, is_foreign, migration_in, warn
 
 _KINDS = {

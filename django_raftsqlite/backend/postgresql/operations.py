@@ -17,13 +17,13 @@ from django.db.models.expressions import Col
 from django.utils import timezone
 
 from ..operations import DatabaseOperations as PlainOperations
+from ..raw_refusal import MARK, is_marked
 from .constraints import with_conflict_target
 from .containers import ContainerOperations
 from .converters import converters_of, read_computed, read_decimal
 from .expressions import decimals, float4, types
 from .expressions.casts import as_text
 from .expressions.sql import Rewritten, fill, is_condition, ordinary
-from .raw.refusal import MARK, is_marked
 
 
 def _as_stored_uuid(node: Any, compiler: Any) -> Any:

@@ -18,8 +18,8 @@ from django.apps import apps
 
 from ...backend.functions import everyday
 from ...backend.postgresql.raw.entry import is_sqlites
-from ...backend.postgresql.raw.refusal import MARK, RefusedSql, is_marked
 from ...backend.postgresql.raw.review import Review
+from ...backend.raw_refusal import MARK, RefusedSql, is_marked
 from ...core.common.unhooked import UnhookedConnection
 from ...core.exceptions import ProgrammingError
 from ...core.sqlite import text as sql_text
@@ -206,7 +206,10 @@ class Dialect:
         try:
             Review(sql, lambda name: self._fields.get(name, {}), {}, has_parameters=False, collates=True)
         except RefusedSql as error:
-            advice = [*(verdict[1] if verdict else ()), f"Use the ORM, or accept SQLite's answer with the comment {MARK}."]
+            advice = [
+                *(verdict[1] if verdict else ()),
+                f"Use the ORM, or accept SQLite's answer with the comment {MARK}.",
+            ]
             return f"The backend refuses `{_shown(sql)}`, because it has {error.what}", advice, True
         return verdict
 

@@ -6,6 +6,5 @@ would still give another answer. That happens before the driver, so the log hold
 - ``authors`` tells raw SQL from that of Django and of this package.
 - ``outline`` divides a text into operands, and ``scopes`` finds the fields that those stand for.
 - ``review`` has the rules, and ``values`` spells a parameter or a literal as its column does.
-- ``refusal`` has the error, and the comment that says that a text is SQLite's SQL.
 - ``entry`` applies all that to a statement or an expression.
 """

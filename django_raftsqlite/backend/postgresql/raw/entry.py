@@ -14,7 +14,7 @@ from django.apps import apps
 
 from ....core.sqlite.text import MAX_CACHED_LENGTH, QUERIES, cached_if_short, masked, traits
 from ...migrating.skipping import is_migrating
-from .refusal import is_marked, refused
+from ...raw_refusal import is_marked, refused
 from .review import Review
 from .scopes import Columns, kind_of, stored_columns, tables_of
 from .values import Use, spelled

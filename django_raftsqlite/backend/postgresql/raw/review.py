@@ -9,9 +9,9 @@ from decimal import Decimal
 from typing import Any, Final
 
 from ...functions.collation import EN_US
+from ...raw_refusal import refused
 from ..expressions.types import column_field
 from .outline import Node, at, items, outline, selected
-from .refusal import refused
 from .scopes import Columns, Scope, Tables, has_outer_join, kind_of
 from .values import Use
 
@@ -47,7 +47,9 @@ _CONVERTED: Final = frozenset(
 _EQUALITIES: Final = frozenset(("=", "==", "<>", "!=", "is", "in"))
 _ORDERS: Final = frozenset(("<", "<=", ">", ">=", "between"))
 _AFTER_ORDER: Final = ("limit", "offset", "for", ";")
-_BEFORE_NAMES: Final = frozenset(("add", "column", "constraint", "drop", "index", "references", "rename", "to", "view"))
+_BEFORE_NAMES: Final = frozenset(
+    ("add", "column", "constraint", "drop", "index", "references", "rename", "to", "view")
+)
 _FRAMES: Final = frozenset(("rows", "range", "groups"))
 _DIVISOR: Final = "nullif(ifnull(nullif(ifnull({}, ''), 0), pg1_float(1, '/', 0)), '')"
 """A divisor that raises DataError if it is zero. It stands only once, since it may have parameters."""

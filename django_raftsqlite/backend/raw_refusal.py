@@ -6,7 +6,7 @@ from typing import Final
 
 from django.db import NotSupportedError
 
-from ....core.sqlite.text import cached_if_short, comments, shortened
+from ..core.sqlite.text import cached_if_short, comments, shortened
 
 MARK: Final = "/* sqlite */"
 """The comment that says that a text is SQLite's SQL."""
