@@ -28,7 +28,8 @@ from .backend.configuration.following import complete
 from .backend.consistency import AliasUsage
 from .backend.creation import DatabaseCreation
 from .backend.features import DatabaseFeatures
-from .backend.gateway.connections import begun_by_test_case, order_hooks
+from .backend.gateway.connections import begun_by_test_case
+from .backend.gateway.outbox import Outbox
 from .backend.introspection import DatabaseIntrospection
 from .backend.locking_subqueries import locks_in_subquery, unsupported, with_locked_rows
 from .backend.operations import DatabaseOperations
@@ -44,7 +45,7 @@ from .core.node.api import NodeConfig
 from .core.node.registry import open_node
 from .core.sqlite import forking
 from .core.sqlite.text import statements
-from .errors import ErrorWrapper, HostLost, Unavailable
+from .errors import CommitOutcomeUnknown, ErrorWrapper, HostLost, Unavailable
 from .ops import migration_lock
 from .ops.backups.archiving import archive_in_storage
 from .ops.backups.model_caches import watch_model_caches
@@ -120,6 +121,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
             self._answer_as_postgresql()
             self.collation = options.get("collation")
         super().__init__(settings_dict, alias)
+        self.outbox = Outbox(alias)
 
     def _answer_as_postgresql(self) -> None:
         from .backend.postgresql import features, operations, schema  # noqa: PLC0415 - only for this alias
@@ -206,6 +208,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         except BaseException:
             connection.close()
             raise
+        self.outbox.discard()
         _connected.add(self)
         watch_model_caches()
         return connection
@@ -239,6 +242,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
 
     def _start_transaction_under_autocommit(self) -> None:
         self._changes_at_begin = self.connection.total_changes
+        self.outbox.discard()  # what an interruption has left
         was_open = self.connection.in_transaction
         try:
             super()._start_transaction_under_autocommit()  # type: ignore[misc]
@@ -249,9 +253,11 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
 
     def set_autocommit(self, autocommit: bool, force_begin_transaction_with_broken_autocommit: bool = False) -> None:
         driver = self.connection
-        ends_block = autocommit and self._has_begun and not (self.autocommit or self.in_atomic_block)
-        if autocommit and not ends_block and self._has_manual_writes():
-            raise ProgrammingError("A transaction is open: call commit() or rollback() before set_autocommit(True).")
+        was_open = autocommit and not (self.autocommit or self.in_atomic_block)
+        ends_block = was_open and self._has_begun
+        if was_open and not ends_block:
+            self._end_by_hand()
+            return
         if not (autocommit or self.in_atomic_block):
             self._has_begun = force_begin_transaction_with_broken_autocommit
         try:
@@ -264,6 +270,13 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
                 self.rollback()
                 super().set_autocommit(autocommit)
             raise
+
+    def _end_by_hand(self) -> None:
+        """Turn autocommit on again outside ``atomic()``. The driver commits what is open."""
+        if self._has_manual_writes():
+            raise ProgrammingError("A transaction is open: call commit() or rollback() before set_autocommit(True).")
+        super().set_autocommit(True)
+        self._send_outbox()
 
     def _has_manual_writes(self) -> bool:
         """Return whether a transaction outside ``atomic()`` has written, in the PostgreSQL setup."""
@@ -283,33 +296,65 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
     def _commit(self) -> None:
         try:
             super()._commit()  # type: ignore[misc]  # the stubs lack it
+        except CommitOutcomeUnknown:
+            self.outbox.send_in_doubt()
+            raise
         except DatabaseError:
+            if not (self.is_usable() and self.connection.in_transaction):
+                self.outbox.discard()
             raise
         except BaseException:
             # Interrupted. atomic() rolls back after a DatabaseError only, and the next commit would run these hooks.
             self.run_on_commit = []
+            self.outbox.discard()
             raise
 
+    def commit(self) -> None:
+        super().commit()
+        if not self._has_begun:  # atomic() sends the outbox once it has turned autocommit on again
+            self._send_outbox()
+
+    def _rollback(self) -> None:
+        self.outbox.discard()
+        super()._rollback()  # type: ignore[misc]
+
+    def _send_outbox(self) -> None:
+        """Send the outbox of a transaction that has ended outside ``atomic()``."""
+        if (failure := self.outbox.send()) is not None:
+            raise failure
+
     def run_and_clear_commit_hooks(self) -> None:
-        order_hooks(self)
+        """Send the outbox, and then run the project's hooks, since an error in one of those discards the rest."""
+        hooks, self.run_on_commit = self.run_on_commit, []
+        failure = self.outbox.send()
+        self.run_on_commit = hooks
         super().run_and_clear_commit_hooks()
+        if failure is not None:
+            raise failure
 
     @async_unsafe
     def close(self) -> None:
         self.validate_thread_sharing()
+        self.outbox.discard()
         # Not the parent's: its close() keeps databases in memory open, and there are none here.
         BaseDatabaseWrapper.close(self)
+
+    def _savepoint(self, sid: str) -> None:
+        super()._savepoint(sid)  # type: ignore[misc]
+        self.outbox.begin_savepoint(sid)
 
     # atomic() hides errors of ROLLBACK TO and of the RELEASE after it, and then ends the outer block by a rollback as
     # quietly as by a COMMIT. So the next statement, or COMMIT, reports a lost transaction instead.
 
     def _savepoint_rollback(self, sid: str) -> None:
+        self.outbox.roll_back_to(sid)
         with self._told_later():
             super()._savepoint_rollback(sid)  # type: ignore[misc]
 
     def _savepoint_commit(self, sid: str) -> None:
         with self._told_later():
             super()._savepoint_commit(sid)  # type: ignore[misc]
+        self.outbox.release_savepoint(sid)
 
     @contextlib.contextmanager
     def _told_later(self) -> Iterator[None]:

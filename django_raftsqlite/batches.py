@@ -19,9 +19,9 @@ from django.utils.asyncio import async_unsafe
 
 from .backend.configuration import configure
 from .backend.consistency import AliasUsage, user_session
-from .backend.gateway import Fence, Gateway, Result, batches, gateway, traits
+from .backend.gateway import Fence, Gateway, Result, adapt, batches, gateway, traits
 from .backend.gateway.batches import OUTAGES, count_dropped
-from .backend.gateway.connections import has_node, in_own_transaction, runs_first
+from .backend.gateway.connections import has_node, in_own_transaction, send_after_commit
 from .backend.placeholders import driver_style
 from .backend.postgresql.agreement import check_queued, check_write
 from .backend.retrying import check_statement, note_commit
@@ -146,14 +146,19 @@ def _asked(connection: Any, statements: Sequence[Statement]) -> list[tuple[str, 
 
 
 def _copied(parameters: Any) -> Any:
-    """Copy parameters, because the caller may change a list, dict or buffer before the statement is sent."""
-
-    def fixed(value: Any) -> Any:
-        return bytes(value) if isinstance(value, bytearray | memoryview) else value
-
+    """Copy parameters, because the caller may change them before the statement is sent."""
     if isinstance(parameters, Mapping):
-        return {name: fixed(value) for name, value in parameters.items()}
-    return [*map(fixed, parameters)] if isinstance(parameters, Sequence) else parameters
+        return {name: _frozen(value) for name, value in parameters.items()}
+    return [*map(_frozen, parameters)] if hasattr(parameters, "__getitem__") else parameters
+
+
+def _frozen(value: Any) -> Any:
+    """Return the value that SQLite would get now. One that cannot be bound stays, and fails with its statement."""
+    try:
+        return adapt(value)
+    except Exception as error:
+        raise_if_interruption(error)
+        return value
 
 
 def _gateway(connection: Any) -> Gateway:
@@ -189,11 +194,10 @@ class _Sent:
         self.asked = _asked(connection, statements)
         self.fences = getattr(connection, "_fences", ())
         if in_own_transaction(connection):
-            transaction.on_commit(self.deliver, using=self.using, robust=True)
+            send_after_commit(connection, self.deliver)
         else:
             self.deliver()
 
-    @runs_first
     def deliver(self) -> None:
         """Queue the batch now. Cluster errors are reported, not raised."""
         connection = connections[self.using]

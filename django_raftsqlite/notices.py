@@ -21,9 +21,10 @@ from typing import Any, NamedTuple
 
 from asgiref.sync import sync_to_async
 from django.core.serializers.json import DjangoJSONEncoder
-from django.db import DEFAULT_DB_ALIAS, connections, transaction
+from django.db import DEFAULT_DB_ALIAS, connections
 
 from .backend.gateway import Gateway, OwnTable, SQLiteConnection, gateway
+from .backend.gateway.connections import send_after_commit
 from .core.common.clock import monotonic
 from .core.common.interruptions import Event
 from .core.common.shortages import outlives_shortages, start_thread
@@ -86,7 +87,7 @@ def notify(channel: str, payload: Any = None, *, using: str = DEFAULT_DB_ALIAS) 
         # The notice comes last: an error after it would make the caller send it twice.
         if newest > MOST_KEPT and random.random() < 0.01:
             if connections[using].in_atomic_block:  # a long job must not lock rows that other senders delete too
-                transaction.on_commit(lambda: _delete_old(using, newest), using, robust=True)
+                send_after_commit(connections[using], partial(_delete_old, using, newest))
             else:
                 _delete_old(using, newest)
         cursor.execute("INSERT INTO raftsqlite_notices (channel, payload) VALUES (%s, %s)", [channel, text])

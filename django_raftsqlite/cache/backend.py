@@ -16,7 +16,6 @@ from django.utils.module_loading import import_string
 
 from .lock import Lock
 from .options import alias_of
-from .registry import process_cache
 from .standard import StandardCache, awaited
 from .statements import ADD, DELETE_LIKE, PERSIST
 from .values import MISSING
@@ -41,8 +40,13 @@ class GroupCache(StandardCache):
     - If that takes more than a second, the query returns the older rows. ``set``, ``set_many`` and ``get_or_set`` of
       a key that was missed before then raise Unavailable.
 
-    Deletions within ``atomic()`` are repeated after COMMIT. Those by name spare keys that the transaction has set or
-    added since. Restoring the cache's own database leaves it empty.
+    Deletions within a transaction are repeated after COMMIT. That spares the keys that the transaction has stored
+    since, and the next holder of a mutex:
+
+    - If the transaction itself took the key with ``add()``, an entry that another ``add()`` has made stays.
+    - If the deleted entry is older, that holds only if neither ``add()`` followed its caller's miss of the key.
+
+    Restoring the cache's own database leaves it empty.
 
     Timeouts use the cluster's clock, and in tests ``time.time()``. If several threads of a process miss in
     ``get_or_set``, only one calls the function. A value whose class no longer exists is a miss, but
@@ -127,7 +131,7 @@ class GroupCache(StandardCache):
         """Delete the keys that match a pattern, and return the number of removed entries."""
         _, glob = self._glob(pattern, version)
         with self._failures_of(pattern):
-            return self._delete_like(glob, (DELETE_LIKE, (self._space, glob, process_cache(self._alias).now())))
+            return self._delete_like(glob, (DELETE_LIKE, (self._space, glob)))
         return None
 
     def _glob(self, pattern: str, version: int | None) -> tuple[str, str]:

@@ -14,7 +14,7 @@ from ..backend.gateway.batches import require_results
 from ..core.common.interruptions import Event
 from .maintenance import Maintenance
 from .ordering import Marks
-from .statements import ENTRIES, GET, KEYS, MARKS, Asked, Stored, looks
+from .statements import ADD_ORIGIN, ENTRIES, GET, HAS_ORIGIN, KEYS, MARKS, Asked, Stored, looks
 from .store import Store
 
 MAX_WAIT_SECONDS = 10.0
@@ -119,7 +119,7 @@ class ProcessCache:
         the marks, and their results come first.
         """
         self.store.prepare_write()
-        if not all(self.store.look(table.lookup, ()) for table in (ENTRIES, MARKS)):
+        if not (self.store.look(HAS_ORIGIN, ()) and self.store.look(MARKS.lookup, ())):
             self._create_tables()
         statements = [*(self.marks.raised() if marked else ()), *statements]
         answers = self.store.execute(statements)
@@ -133,3 +133,8 @@ class ProcessCache:
         """Return once this node's file has the tables, without which it cannot send a write directly."""
         self.store.await_current()
         require_results(self.store.execute([*ENTRIES.statements, *MARKS.statements]))
+        if not self.store.look(HAS_ORIGIN, ()):
+            answers = self.store.execute([(ADD_ORIGIN, ())])
+            self.store.await_current()
+            if not self.store.look(HAS_ORIGIN, ()):  # or else the error says that another process was first
+                require_results(answers)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from math import inf
 from typing import Any, NamedTuple, ParamSpec, TypeVar, cast
 
@@ -23,19 +23,21 @@ from .registry import process_cache
 from .sessions import prepare_engine
 from .statements import (
     ADD,
+    ADD_AFTER_MISS,
     CLEAR,
-    DELETE_PASSING_LIKE,
     INCREASE,
     RELEASE,
+    RENAME,
     REPLACE,
     SET,
+    SET_MISSING,
     TOUCH,
     UPDATE,
     Asked,
     Stored,
     deletes,
 )
-from .transactions import AfterCommit, after_commit
+from .transactions import Deletions, open_deletions
 from .values import MISSING, Values, fits
 
 MOST_MISSES = 10_000
@@ -207,10 +209,16 @@ class StandardCache(BaseCache):
                     return value
             value = default() if callable(default) else default
             with self._failures_of(key):
-                # After a deletion, another request may have filled the key from the rows before this transaction.
-                deleted = any(work.will_repeat(self._delete_again, name) for work in self._after_commit(create=False))
-                if not self._fill(SET if deleted else ADD, {key: value}, timeout, version):
-                    return self.get(key, value, version=version)
+                return self._set_missing(key, name, value, timeout, version)
+        return value
+
+    def _set_missing(self, key: Any, name: str, value: Any, timeout: Any, version: int | None) -> Any:
+        """Store a value unless the key has one, and return the value that it then has."""
+        # After a deletion, another request may have filled the key from the rows before this transaction.
+        is_deleted = any(name in deletions for deletions in self._deletions(create=False))
+        while not self._fill(SET if is_deleted else SET_MISSING, {key: value}, timeout, version):
+            if (stored := process_cache(self._alias).get(self._space, name)) is not None:
+                return value if (found := self._load(name, stored)) is MISSING else found
         return value
 
     def _fill(self, sql: str, data: Mapping[Any, Any], timeout: Any, version: int | None) -> bool:
@@ -230,17 +238,18 @@ class StandardCache(BaseCache):
     ) -> bool:
         """Run ADD or UPDATE, and return whether it wrote. A ``lasting`` entry is not evicted before it expires."""
         name = self.make_key(key, version=version)
-        self._misses.pop(name, None)
+        if self._misses.pop(name, None) is not None and sql == ADD:
+            sql = ADD_AFTER_MISS
         written = self._put(sql, {key: value}, timeout, version, lasting=lasting)
-        if written and not (lasting or self._is_own_session(key)):
-            for work in self._after_commit():
-                work.claim(self._delete_again, name)
+        if written and sql != UPDATE and not self._is_own_session(key):
+            for deletions in self._deletions():
+                deletions.note_added(name)
         return written
 
     def _put(
         self, sql: str, data: Mapping[Any, Any], timeout: Any, version: int | None, *, lasting: bool = False
     ) -> bool:
-        """Run SET, ADD or UPDATE for each value, and return whether the last one wrote."""
+        """Run a statement with the parameters of SET for each value, and return whether the last one wrote."""
         kept = {}
         for key, value in data.items():
             name = self.make_and_validate_key(key, version=version)
@@ -253,8 +262,8 @@ class StandardCache(BaseCache):
         statements += [(sql, (self._space, name, milliseconds, *each)) for name, each in kept.items()]
         written = self._write(statements, *data)[-1].rowcount > 0
         if written:
-            for work in self._after_commit(create=False):
-                work.keep(self._delete_again, kept)
+            for deletions in self._deletions(create=False):
+                deletions.note_stored(kept)
         return written
 
     # ---- changing
@@ -301,15 +310,25 @@ class StandardCache(BaseCache):
         version = self.version if version is None else version
         name = self.make_and_validate_key(key, version=version)
         with self._failures_of(key):
-            local = process_cache(self._alias)
-            local.store.await_current()
-            value = self._load(name, local.get(self._space, name))
-            if value is MISSING:
-                raise ValueError(f"Key {key!r} not found")
-            self._put(SET, {key: value}, DEFAULT_TIMEOUT, version + delta)
-            self._delete({name: key})
+            self._rename(key, name, self.make_and_validate_key(key, version=version + delta))
             return version + delta
         return None
+
+    def _rename(self, key: Any, name: str, new: str) -> None:
+        """Move an entry in one step, and give it the default timeout. Raises ValueError if it is missing."""
+        local = process_cache(self._alias)
+        local.store.await_current()
+        transactions = self._deletions()
+        rows: Sequence[Any] = []
+        while not rows:
+            stored = local.get(self._space, name)
+            if (value := self._load(name, stored)) is MISSING:
+                raise ValueError(f"Key {key!r} not found")
+            moved = (new, self._milliseconds(DEFAULT_TIMEOUT), *self._keep(key, new, value))
+            rows = self._write([(RENAME, (*moved, self._space, name, stored))], key)[-1].rows
+        for deletions in transactions:
+            deletions.note_deleted({} if self._is_own_session(key) else {name: rows[0][1]})
+            deletions.note_stored([new])
 
     # ---- deleting
 
@@ -328,16 +347,14 @@ class StandardCache(BaseCache):
 
     def _delete(self, keys: Mapping[str, Any]) -> int:
         """Delete keys, which are given by their names, and return how many existed."""
-        transactions = self._after_commit()
+        transactions = self._deletions()
         counted = deletes(self._space, list(keys))
         done = self._write([*self._without_unreadable(*keys), *counted], *keys.values())
-        for work in transactions:
-            work.repeat(self._delete_again, [name for name, key in keys.items() if not self._is_own_session(key)])
-        return sum(bool(alive) for result in done[-len(counted) :] for (alive,) in result.rows)
-
-    def _delete_again(self, names: list[str]) -> None:
-        with self._failures:
-            self._write(deletes(self._space, names))
+        rows: list[Any] = [row for result in done[-len(counted) :] for row in result.rows]
+        origins = {name: origin for name, origin, alive in rows if alive}
+        for deletions in transactions:
+            deletions.note_deleted({name: origins.get(name) for name in keys if not self._is_own_session(keys[name])})
+        return len(origins)
 
     def clear(self) -> None:
         """Delete all entries with this cache's KEY_PREFIX."""
@@ -346,15 +363,15 @@ class StandardCache(BaseCache):
 
     def _delete_like(self, glob: str, asked: Asked) -> int:
         """Run a statement that deletes the keys of a pattern, and return their number."""
-        transactions = self._after_commit()
+        transactions = self._deletions()
         count = self._write([asked])[-1].rowcount
-        for work in transactions:
-            work.repeat(self._delete_like_again, [glob])
+        for deletions in transactions:
+            deletions.note_pattern(glob)
         return count
 
-    def _delete_like_again(self, globs: list[str]) -> None:
+    def _delete_again(self, statements: list[Asked]) -> None:
         with self._failures:
-            self._write([(DELETE_PASSING_LIKE, (self._space, glob)) for glob in globs])
+            self._write(statements)
 
     # ---- shared helpers
 
@@ -375,8 +392,11 @@ class StandardCache(BaseCache):
     def _is_own_session(self, key: Any) -> bool:
         return type(key) is str and key.startswith(self._own_sessions)
 
-    def _after_commit(self, *, create: bool = True) -> list[AfterCommit]:
-        return [] if process_cache(self._alias).store.folder is None else after_commit(create=create)
+    def _deletions(self, *, create: bool = True) -> list[Deletions]:
+        """Return this cache's record in each of the caller's open transactions."""
+        if process_cache(self._alias).store.folder is None:
+            return []
+        return open_deletions(self._alias, self._space, self._delete_again if create else None)
 
     def _milliseconds(self, timeout: Any) -> int | None:
         seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout

@@ -6,7 +6,8 @@ All writes are direct (:mod:`~..sqlite.sql.direct_writes`), and need no write le
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
+from enum import IntEnum
 from typing import Any
 
 from ..backend.gateway import ENTRY_TIME, OwnTable
@@ -16,11 +17,21 @@ Stored = int | bytes
 Asked = tuple[str, tuple[Any, ...]]
 
 
+class Origin(IntEnum):
+    """The call that made an entry, from a cached value to a mutex. A live entry keeps it through later writes."""
+
+    SET = 0
+    ADD_AFTER_MISS = 1
+    """Either of the two. This is also the origin of all that releases before 0.11.0 write."""
+    ADD = 2
+
+
+_ORIGIN = f"origin INTEGER NOT NULL DEFAULT {Origin.ADD_AFTER_MISS:d}"
 TABLE = "raftsqlite_cache"
 ENTRIES = OwnTable(
     TABLE,
     # `value` comes last, so that SQLite can read the other columns without reading a long value.
-    """CREATE TABLE IF NOT EXISTS raftsqlite_cache(
+    f"""CREATE TABLE IF NOT EXISTS raftsqlite_cache(
             id INTEGER PRIMARY KEY,
             space TEXT NOT NULL,
             key TEXT NOT NULL,
@@ -28,6 +39,7 @@ ENTRIES = OwnTable(
             written INTEGER NOT NULL,
             size INTEGER NOT NULL,
             lasting INTEGER NOT NULL,
+            {_ORIGIN},
             value ANY NOT NULL,
             UNIQUE (space, key)
         ) STRICT""",
@@ -36,6 +48,9 @@ ENTRIES = OwnTable(
     " WHERE lasting = 0",
 )
 """The table of entries. ``lasting`` entries (sessions and locks) are not evicted before they expire."""
+HAS_ORIGIN = f"{ENTRIES.lookup} AND instr(sql, '{_ORIGIN}')"
+ADD_ORIGIN = f"ALTER TABLE raftsqlite_cache ADD COLUMN {_ORIGIN}"
+"""Brings the table of a release before 0.11.0 up to date. That release can still use it."""
 MARKS = OwnTable(
     "raftsqlite_cache_marks",
     """CREATE TABLE IF NOT EXISTS raftsqlite_cache_marks(
@@ -68,11 +83,16 @@ OLDEST = (
 # ---- writes
 
 _ALIVE = "(expires IS NULL OR expires > raftsqlite_time())"
-SET = """INSERT INTO raftsqlite_cache(space, key, expires, written, size, lasting, value)
-VALUES (?, ?, raftsqlite_time() + ?, raftsqlite_time(), ?, ?, ?)
+_UPSERT = """INSERT INTO raftsqlite_cache(space, key, expires, written, size, lasting, value, origin)
+VALUES (?, ?, raftsqlite_time() + ?, raftsqlite_time(), ?, ?, ?, {origin:d})
 ON CONFLICT (space, key) DO UPDATE SET expires = excluded.expires, written = excluded.written, size = excluded.size,
-lasting = excluded.lasting, value = excluded.value"""
-ADD = f"{SET} WHERE raftsqlite_cache.expires <= excluded.written RETURNING 1"
+lasting = excluded.lasting, value = excluded.value,
+origin = iif(raftsqlite_cache.expires <= excluded.written, excluded.origin, raftsqlite_cache.origin)"""
+_INSERT = f"{_UPSERT} WHERE raftsqlite_cache.expires <= excluded.written RETURNING 1"
+SET = _UPSERT.format(origin=Origin.SET)
+SET_MISSING = _INSERT.format(origin=Origin.SET)
+ADD_AFTER_MISS = _INSERT.format(origin=Origin.ADD_AFTER_MISS)
+ADD = _INSERT.format(origin=Origin.ADD)
 UPDATE = (
     "UPDATE raftsqlite_cache SET expires = raftsqlite_time() + ?3, written = raftsqlite_time(), size = ?4,"
     f" lasting = ?5, value = ?6 WHERE space = ?1 AND key = ?2 AND {_ALIVE} RETURNING 1"
@@ -96,9 +116,12 @@ INCREASE = (
 )
 REPLACE = f"UPDATE raftsqlite_cache SET value = ?, size = ?, written = raftsqlite_time() {_OWNED}"
 RELEASE = f"DELETE FROM raftsqlite_cache {_OWNED}"
-_DELETE = f"DELETE FROM raftsqlite_cache WHERE space = ? AND key IN ({{marks}}) RETURNING {_ALIVE}"
-DELETE_LIKE = "DELETE FROM raftsqlite_cache WHERE space = ? AND key GLOB ? AND (expires IS NULL OR expires > ?)"
-DELETE_PASSING_LIKE = "DELETE FROM raftsqlite_cache WHERE space = ? AND key GLOB ? AND lasting = 0"
+RENAME = (
+    "UPDATE OR REPLACE raftsqlite_cache SET key = ?, expires = raftsqlite_time() + ?, written = raftsqlite_time(),"
+    f" size = ?, lasting = ?, value = ? {_OWNED}, origin"
+)
+_DELETE = f"DELETE FROM raftsqlite_cache WHERE space = ? AND key IN ({{marks}}) RETURNING key, origin, {_ALIVE}"
+DELETE_LIKE = f"DELETE FROM raftsqlite_cache WHERE space = ? AND key GLOB ? AND {_ALIVE}"
 CLEAR = "DELETE FROM raftsqlite_cache WHERE space = ?"
 CLEAR_ALL_PASSING = "DELETE FROM raftsqlite_cache WHERE lasting = 0"
 BURY = "DELETE FROM raftsqlite_cache WHERE expires <= min(?, raftsqlite_time())"
@@ -115,8 +138,24 @@ _COUNTS = (1, 10, 100)
 
 
 def deletes(space: str, keys: Sequence[str]) -> list[Asked]:
-    """Return statements that delete these keys. Each of their rows says whether the entry was unexpired."""
+    """Return statements that delete these keys. Their rows have the key, its origin, and whether it was alive."""
     return _in_chunks(_DELETE, space, keys)
+
+
+def repeated_deletes(space: str, highest: Mapping[str, Origin]) -> list[Asked]:
+    """Return statements that delete each of these keys, unless its entry has a higher origin than the given one."""
+    statements = []
+    for origin in Origin:
+        sql = f"DELETE FROM raftsqlite_cache WHERE space = ? AND key IN ({{marks}}) AND origin <= {origin:d}"
+        statements += _in_chunks(sql, space, sorted(key for key in highest if highest[key] is origin))
+    return statements
+
+
+def repeated_pattern(space: str, glob: str, spared: Collection[str]) -> Asked:
+    """Return a statement that deletes the keys of a pattern, except for the ``spared`` ones, sessions and locks."""
+    marks = ", ".join("?" * len(spared))
+    sql = f"DELETE FROM raftsqlite_cache WHERE space = ? AND key GLOB ? AND lasting = 0 AND key NOT IN ({marks})"
+    return sql, (space, glob, *sorted(spared))
 
 
 def looks(space: str, keys: Sequence[str]) -> list[Asked]:

@@ -4,6 +4,7 @@ Services use only the core's types and constants exported here. This internal pa
 
 - ``access.py``: :class:`Gateway`, a service's handle on a node, and :class:`Registry`, its object for each database.
 - ``connections.py``: inspects the caller's Django connection, and hooks into the open transaction.
+- ``outbox.py``: what a transaction sends after its COMMIT.
 - ``batches.py``: this process's ordered queue of writes.
 - ``relay.py``: queues writes in the host process, so that they survive the exit of the process that made them.
 - ``locks.py``: acquires, renews and releases cluster-wide locks.
@@ -16,6 +17,7 @@ Services use only the core's types and constants exported here. This internal pa
 from ...core.driver.connection import Connection
 from ...core.driver.errors import from_reader
 from ...core.driver.freshness import LOCAL, Freshness, SeenState
+from ...core.driver.types import adapt
 from ...core.node.api import Ended, NodeConfig
 from ...core.node.registry import close_nodes
 from ...core.node.status_types import NodeStatus
@@ -55,6 +57,7 @@ __all__ = [
     "SQLiteConnection",
     "SQLiteValue",
     "SeenState",
+    "adapt",
     "close_nodes",
     "from_reader",
     "gateway",

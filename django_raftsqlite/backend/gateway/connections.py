@@ -8,9 +8,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, TypeVar
+from typing import Any
 
 from django.db import connections
+from django.db.transaction import TransactionManagementError
 
 from ... import dbapi
 from ...core import exceptions
@@ -18,8 +19,6 @@ from ...core.sqlite import forking
 from ...core.sqlite.entry import Base
 from ...errors import ErrorWrapper
 from .locks import Held
-
-Hook = TypeVar("Hook", bound=Callable[..., None])
 
 django_errors = ErrorWrapper(SimpleNamespace(Database=exceptions))
 """A context manager that translates the driver's exceptions to those of django.db, without a connection."""
@@ -55,32 +54,29 @@ def begun_by_test_case(blocks: list[Any]) -> bool:
     return any(getattr(block, "_from_testcase", False) for block in blocks[:1])
 
 
-def will_commit(connection: Any) -> bool:
-    """Return whether an ``atomic()`` block is open that runs its ``on_commit`` hooks when it ends."""
-    blocks = connection.atomic_blocks
-    return bool(blocks) and connection.commit_on_exit and not begun_by_test_case(blocks)
+def committing_connections() -> list[Any]:
+    """Return the caller's connections whose open transaction can commit: not a TestCase's, or a parent process's."""
+    return [
+        each
+        for each in connections.all(initialized_only=True)
+        if has_node(each) and each.is_usable() and not (each.autocommit or begun_by_test_case(each.atomic_blocks))
+    ]
 
 
-def runs_first(hook: Hook) -> Hook:
-    """Make an ``on_commit`` hook run before the project's, since an error in one of those discards the rest."""
-    hook.__dict__["raftsqlite_place"] = -1
-    return hook
-
-
-def runs_last(hook: Hook) -> Hook:
-    """Make an ``on_commit`` hook run after the project's, so that it may raise an error."""
-    hook.__dict__["raftsqlite_place"] = 1
-    return hook
-
-
-def order_hooks(connection: Any) -> None:
-    """Move the hooks of :func:`runs_first` to the front and those of :func:`runs_last` to the end, in their order."""
-    connection.run_on_commit.sort(key=lambda entry: _place(entry[1]))
-
-
-def _place(hook: object) -> int:
-    place = getattr(hook, "raftsqlite_place", 0)
-    return place if isinstance(place, int) else 0  # a mock has every attribute
+def send_after_commit(connection: Any, write: Callable[[], object]) -> None:
+    """Put a write into the outbox of the open ``atomic()`` block. Raise if that block can never commit."""
+    require_node(connection)
+    if not connection.in_atomic_block:
+        raise TransactionManagementError(
+            f"a write cannot be queued on database {connection.alias!r} while autocommit is off: put the call into "
+            "atomic()"
+        )
+    with connection.wrap_database_errors:
+        connected(connection).check()
+    if begun_by_test_case(connection.atomic_blocks):
+        connection.on_commit(write, robust=True)  # for captureOnCommitCallbacks(), since nothing commits
+    else:
+        connection.outbox.add_write(write)
 
 
 def in_test_transaction(connection: Any) -> bool:
@@ -173,19 +169,18 @@ def knows_entry_time(connection: Any) -> bool:
 def check_at_commit(connection: Any, held: Held) -> None:
     """Make a newly begun transaction raise LockLost at COMMIT if ``held`` is lost, even if nothing was written.
 
-    The cluster checks the lock only for a COMMIT with writes. For any other COMMIT, this adds a first ``on_commit``
-    hook that checks with the leader, so that the application's hooks do not run after a loss.
+    The cluster checks the lock only for a COMMIT with writes. For any other COMMIT, the outbox first checks with
+    the leader, so that the application's hooks do not run after a loss.
     """
     transaction = connection.connection.transaction
 
-    @runs_first
     def check() -> None:
         if not transaction.committed:
             with connection.wrap_database_errors:
                 held.check()
 
     if len(connection.atomic_blocks) == 1 and connection.commit_on_exit:  # not within a TestCase's transaction
-        connection.on_commit(check)
+        connection.outbox.add_check(check)
 
 
 @contextmanager

@@ -25,6 +25,7 @@ from django.db import DataError, OperationalError, connections, transaction
 from django.test import SimpleTestCase, override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
 
+from django_raftsqlite import batches as queued
 from django_raftsqlite import errors, reads
 from django_raftsqlite.backend.configuration import TEST, configure
 from django_raftsqlite.backend.gateway import batches
@@ -402,6 +403,143 @@ def test_a_deletion_is_repeated_while_the_error_of_an_earlier_one_is_still_held(
         cache.delete("price")
         write_elsewhere(node, cache, "price", 1)
     assert cache.get("price") is None, (held, held_too)
+
+
+def in_another_request(call: Callable[[], Any]) -> Any:
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(call).result()
+
+
+def add_after_a_miss(cache: GroupCache, key: str, value: Any) -> bool:
+    return cache.get(key) is None and cache.add(key, value)
+
+
+TAKE = {"set": GroupCache.set, "get_or_set": GroupCache.get_or_set, "miss": add_after_a_miss, "add": GroupCache.add}
+
+
+@pytest.mark.usefixtures("site")
+@pytest.mark.parametrize("inside", [True, False])
+@pytest.mark.parametrize("rival", TAKE)
+@pytest.mark.parametrize("own", TAKE)
+def test_a_repeated_deletion_spares_only_the_next_holder_of_a_mutex(
+    make: Callable[..., GroupCache], own: str, rival: str, inside: bool
+) -> None:
+    cache = make()
+    if not inside:
+        TAKE[own](cache, "key", "own")
+    with writing():
+        if inside:
+            TAKE[own](cache, "key", "own")
+        assert cache.delete("key")
+        in_another_request(lambda: TAKE[rival](make(), "key", "rival"))
+    mutex = {"add", "miss"} if inside else {"add"}
+    assert cache.get("key") == ("rival" if {own, rival} <= mutex else None)
+
+
+@pytest.mark.usefixtures("site")
+def test_a_mutex_is_one_after_a_savepoints_rollback_and_after_its_holder_has_set_it(cache: GroupCache) -> None:
+    with writing():
+        with transaction.atomic(using="shop"):
+            assert add_after_a_miss(cache, "mutex", "own")
+            transaction.set_rollback(True, using="shop")
+        cache.delete("mutex")
+        assert in_another_request(lambda: (cache.add("mutex", "rival"), cache.set("mutex", "renewed"))) == (
+            True,
+            None,
+        )
+    assert cache.get("mutex") == "renewed"
+
+
+@pytest.mark.usefixtures("site")
+@pytest.mark.parametrize("delete", [GroupCache.clear, lambda cache: cache.delete_pattern("*")])
+@pytest.mark.parametrize("count", [1, pytest.param(40_000, marks=pytest.mark.slow)])
+def test_a_repeated_pattern_spares_what_the_transaction_has_stored_since(
+    cache: GroupCache, delete: Callable[[GroupCache], Any], count: int
+) -> None:
+    own = {f"own{number}": number for number in range(count)}
+    with writing():
+        delete(cache)
+        cache.set_many(own)
+        in_another_request(lambda: cache.set("stale", 1))
+    assert cache.get_many([*own, "stale"]) == own
+
+
+@pytest.mark.usefixtures("site")
+def test_a_deletion_is_repeated_after_a_commit_by_hand(cache: GroupCache) -> None:
+    transaction.set_autocommit(False, using="shop")
+    try:
+        connections["shop"].cursor().execute("INSERT INTO sale VALUES (NULL)")
+        cache.delete("price")
+        in_another_request(lambda: cache.set("price", "old"))
+        transaction.commit(using="shop")
+        assert cache.get("price") is None
+    finally:
+        transaction.rollback(using="shop")
+        transaction.set_autocommit(True, using="shop")
+
+
+@pytest.mark.usefixtures("site")
+def test_a_deletion_is_repeated_after_a_commit_whose_outcome_is_unknown(
+    cache: GroupCache, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def commit_in_doubt() -> None:
+        patch.undo()
+        commit()
+        raise CommitOutcomeUnknown("the leader was lost")
+
+    with pytest.raises(errors.CommitOutcomeUnknown), monkeypatch.context() as patch, writing():
+        cache.delete("price")
+        in_another_request(lambda: cache.set("price", "old"))
+        commit = connections["shop"].connection.commit
+        patch.setattr(connections["shop"].connection, "commit", commit_in_doubt)
+    assert cache.get("price") is None
+
+
+@pytest.mark.usefixtures("site")
+def test_a_deletion_is_repeated_after_the_transactions_queued_writes(
+    cache: GroupCache, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fill_first(*arguments: Any, **options: Any) -> Any:
+        cache.set("price", "old")
+        return submit(*arguments, **options)
+
+    with transaction.atomic(using="shop"):
+        shop = connections["shop"].connection.node.ordered()
+        submit = shop.submit_groups
+        monkeypatch.setattr(shop, "submit_groups", fill_first)
+        queued.send(["INSERT INTO sale VALUES (NULL)"], using="shop")
+        cache.delete("price")
+    assert queued.flush(using="shop")
+    assert cache.get("price") is None
+
+
+def test_a_new_version_has_the_increments_that_came_between(
+    cache: GroupCache, node: ProcessNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def after_a_rival(*arguments: Any) -> Any:
+        monkeypatch.undo()
+        write_elsewhere(node, cache, "count", 2)
+        return process.ProcessCache.write(*arguments)
+
+    cache.set("count", 1)
+    cache.set("count", "replaced", version=2)
+    monkeypatch.setattr(process.ProcessCache, "write", after_a_rival)
+    assert cache.incr_version("count") == 2
+    assert (cache.get("count"), cache.get("count", version=2)) == (None, 2)
+
+
+def test_the_table_of_an_earlier_release_keeps_its_entries_and_still_takes_its_writes(
+    cache: GroupCache, node: ProcessNode
+) -> None:
+    earlier = (
+        f"INSERT INTO {TABLE}(space, key, expires, written, size, lasting, value) VALUES (?, ?, NULL, 0, 0, 0, 3)"
+    )
+    cache.set("old", 1)
+    write(node, f"ALTER TABLE {TABLE} DROP COLUMN origin")
+    assert cache.get("old") == 1
+    assert cache.add("new", 2)
+    write(node, earlier, cache.key_prefix, cache.make_key("mixed"))
+    assert cache.get_many(["old", "new", "mixed"]) == {"old": 1, "new": 2, "mixed": 3}
 
 
 @pytest.mark.usefixtures("site")

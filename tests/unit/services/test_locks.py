@@ -37,7 +37,6 @@ from django_raftsqlite import batches, later
 from django_raftsqlite import locks as module
 from django_raftsqlite.backend.gateway import gateway
 from django_raftsqlite.backend.gateway import locks as driver
-from django_raftsqlite.backend.gateway.connections import runs_first
 from django_raftsqlite.core.sqlite.replay import locks as applied
 from django_raftsqlite.errors import LockLost, LockTimeout
 from django_raftsqlite.locks import lock
@@ -186,7 +185,7 @@ def test_what_a_block_queues_or_its_hooks_write_needs_the_lock_and_other_writes_
     failures: list[Exception] = []
     with lock("a") as held:
         with pytest.raises(LockLost), held.atomic():
-            transaction.on_commit(runs_first(lambda: take_away("a")))
+            connections["default"].outbox.add_write(lambda: take_away("a"))
             batches.send([(sql, ["queued"])], failed=failures.append)
             transaction.on_commit(lambda: connections["default"].cursor().execute(sql, ["hook"]))
         batches.send([(sql, ["not under the lock"])])

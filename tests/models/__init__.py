@@ -1,0 +1,1 @@
+"""Model tests: seeded random histories, checked against a small model or the real thing."""

@@ -1,0 +1,94 @@
+"""What a transaction has queued is sent once after its COMMIT, with the values of the call, or never."""
+
+from __future__ import annotations
+
+import sqlite3
+from array import array
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+from django.db import OperationalError, connection, transaction
+from django.db.transaction import TransactionManagementError
+from ledger.models import Event
+
+from django_raftsqlite import batches, later
+from tests.support.forks import in_child
+
+pytestmark = pytest.mark.usefixtures("database")
+
+
+def texts() -> list[str]:
+    assert later.flush()
+    return [*Event.objects.order_by("pk").values_list("text", flat=True)]
+
+
+@pytest.fixture
+def by_hand() -> Iterator[None]:
+    transaction.set_autocommit(False)
+    yield
+    transaction.rollback()
+    transaction.set_autocommit(True)
+
+
+class Parcel(list[int]):
+    def __conform__(self, protocol: Any) -> bytes | None:
+        return bytes(self) if protocol is sqlite3.PrepareProtocol else None
+
+
+@pytest.mark.parametrize("make", [lambda data: array("B", data), Parcel])
+def test_any_value_may_be_changed_once_it_is_queued(make: Callable[[bytes], Any]) -> None:
+    value = make(b"old")
+    with transaction.atomic():
+        batches.send([("INSERT INTO ledger_event (text, created) VALUES (CAST(%s AS TEXT), '2026-01-01')", [value])])
+        value[0] = ord("?")
+    assert texts() == ["old"]
+
+
+def test_a_rollback_to_a_savepoint_that_was_made_by_hand_discards_the_later_writes() -> None:
+    with transaction.atomic():
+        later.insert(Event(text="before"))
+        savepoint = transaction.savepoint()
+        for _ in range(2):
+            with transaction.atomic():
+                later.insert(Event(text="undone"))
+            transaction.savepoint_rollback(savepoint)
+        later.insert(Event(text="after"))
+    assert texts() == ["before", "after"]
+
+
+@pytest.mark.usefixtures("by_hand")
+def test_a_commit_by_hand_sends_the_writes_although_the_next_transaction_rolls_back() -> None:
+    for text, end in [("kept", transaction.commit), ("undone", transaction.rollback)]:
+        Event.objects.create(text=text)
+        with transaction.atomic():
+            later.insert(Event(text=f"queued and {text}"))
+        end()
+    transaction.set_autocommit(True)
+    assert texts() == ["kept", "queued and kept"]
+
+
+@pytest.mark.usefixtures("by_hand")
+def test_without_autocommit_a_write_is_queued_only_within_atomic() -> None:
+    with pytest.raises(TransactionManagementError, match=r"put the call into atomic\(\)"):
+        later.insert(Event(text="refused"))
+
+
+def test_a_closed_connection_discards_the_writes() -> None:
+    with transaction.atomic():
+        later.insert(Event(text="undone"))
+        connection.close()
+    with transaction.atomic():
+        later.insert(Event(text="next"))
+    assert texts() == ["next"]
+
+
+def test_a_forked_child_cannot_queue_a_write_in_its_parents_transaction() -> None:
+    def queue() -> None:
+        with pytest.raises(OperationalError, match="forked"):
+            later.insert(Event(text="child"))
+
+    with transaction.atomic():
+        later.insert(Event(text="parent"))
+        in_child(queue)
+    assert texts() == ["parent"]
