@@ -19,7 +19,7 @@ def python_calls(function: Callable[[], Any]) -> int:
     def count(frame: Any, event: str, _argument: Any) -> None:
         nonlocal calls
         path = Path(frame.f_code.co_filename)
-        calls += event == "call" and (path.parent.name == "functions" or path.name == "_functions.py")
+        calls += event == "call" and (path.parts[-3:-1] == ("backend", "functions") or path.name == "_functions.py")
 
     def counted(execute: Any, sql: str, params: Any, many: bool, context: Any) -> Any:
         sys.setprofile(count)

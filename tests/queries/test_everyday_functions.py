@@ -240,8 +240,6 @@ def register(connection):
 USE = """
 from django.db import connection
 from django.db.models import Func, TextField, Value
-from django_raftsqlite.core.node import api
-api.NEWEST = 7
 call = lambda name, *values: Func(*map(Value, values), function=name, output_field=TextField())
 assert "now()" in str(Note.objects.values(x=call("now")).query) and connection.connection is None
 with connection.schema_editor() as editor:
