@@ -7,6 +7,7 @@ A request goes through these files::
     users          refuses cross-site requests, and authenticates users
     parsing        parameters, statements and their values; which statements only read
     statements     which SQL a client may run
+    tables         which tables a client may use, and a model of the database that has only those
     sessions       how new a read must be; session tokens
     workers        the processes in which clients' SQL runs under limits of time and memory
     reading        runs SELECTs in a worker

@@ -20,6 +20,7 @@ from django.http import FileResponse, HttpRequest, HttpResponse
 from django.http.response import HttpResponseBase
 
 from ..backend.gateway import Gateway, NodeConfig
+from ..backend.web.http_tables import ALL_TABLES, AllowedTables, listed_tables
 from ..core.common.clock import monotonic
 from ..core.common.interruptions import InternalTimeoutError, raise_if_interruption
 from ..core.exceptions import CommitOutcomeUnknown, OperationalError, Unavailable
@@ -30,11 +31,10 @@ from .addresses import Advertised, urls_of
 from .answers import OUTAGES, StatementOutcome, encode, encode_in_pieces, explain, logged, result_of
 from .bodies import Body, read_body, read_rest
 from .copies import MAGIC, copy_of, load_file
-from .credentials import NOTHING, Hidden, hidden_columns, require_listed_columns
 from .keys import answer_key, refuse_conditions
 from .limits import MAX_WAIT_SECONDS, MIB, Refused
 from .nodes import VERSION, members_of, readiness, status_of
-from .parsing import BadRequest, Options, parse_options, parse_statements
+from .parsing import BadRequest, Options, parse_options, parse_statements, units_of
 from .repeated import AnsweredBefore, Repeatable
 from .running import Numbers, RequestRunner
 from .scripts import read_script
@@ -75,7 +75,7 @@ class Api:
         self._alias = alias
         self._config = config
         self._users = users
-        self._credentials = hidden_columns()
+        self._listed = listed_tables()
         self._backups = backups
         self._numbers = Numbers()
         self._mutex = threading.Lock()
@@ -161,12 +161,12 @@ class Api:
             body = read_body(asking.http)
             kind = asking.http.headers.get("Content-Type", "")
         runner = self._runner(asking, body)
-        return _tell(asking, runner.read(runner.units(parse_statements(body, kind))))
+        return _tell(asking, runner.read(units_of(parse_statements(body, kind))))
 
     def _run(self, asking: ApiRequest, *, tables: bool) -> HttpResponse:
         body = read_body(asking.http)
         runner = self._runner(asking, body)
-        units = runner.units(parse_statements(body, asking.http.headers.get("Content-Type", "")))
+        units = units_of(parse_statements(body, asking.http.headers.get("Content-Type", "")))
         if "Idempotency-Key" not in asking.http.headers:
             return _tell(asking, runner.run(units, tables=tables))
         once = Repeatable(asking.node, asking.user, asking.http, body)
@@ -188,7 +188,7 @@ class Api:
         asked = parse_statements(body, asking.http.headers.get("Content-Type", ""), may_be_empty=asking.options.wait)
         try:
             runner = self._runner(asking, body)
-            runner.queue(runner.units(asked))
+            runner.queue(units_of(asked))
         except InternalTimeoutError:
             return _plain(408, "queue wait timeout\n")
         except Refused as error:
@@ -198,13 +198,10 @@ class Api:
             return _json({"results": [], "sequence_number": self._sequence})
 
     def _runner(self, asking: ApiRequest, body: bytes) -> RequestRunner:
-        return RequestRunner(asking.node, self._numbers, asking.options, len(body), self._hidden_from(asking.user))
+        return RequestRunner(asking.node, self._numbers, asking.options, len(body), self._tables_of(asking.user))
 
-    def _hidden_from(self, user: str) -> Hidden:
-        if self._users.may(user, [CREDENTIALS]):
-            return NOTHING
-        require_listed_columns(Gateway.open(self._config))
-        return self._credentials
+    def _tables_of(self, user: str) -> AllowedTables:
+        return ALL_TABLES if self._users.may(user, [CREDENTIALS]) else self._listed
 
     # ---- files
 
@@ -213,7 +210,7 @@ class Api:
         if "noleader" not in asking.query:
             asking.node.read_barrier(timeout=self._config.timeout)
         try:
-            file = copy_of(asking.node, asking.query, self._hidden_from(asking.user))
+            file = copy_of(asking.node, asking.query, self._tables_of(asking.user))
         except (OSError, NoSpace, OperationalError, apsw.Error) as error:
             return _plain(500, f"{logged('the backup failed', error)}\n")
         kind = "application/sql" if asking.query.get("fmt", "").lower() == "sql" else "application/octet-stream"

@@ -9,23 +9,23 @@ from contextlib import closing
 from pathlib import Path
 from typing import IO
 
-from ..backend.gateway import PREFIX, Gateway, SQLiteConnection
+from ..backend.gateway import Gateway, SQLiteConnection
+from ..backend.web.http_tables import AllowedTables
 from ..core.sqlite.file.copying import need_space
-from ..core.sqlite.text import quoted
+from ..ops.backups.exporting import drop_our_parts
 from ..ops.backups.places import BLOCK, Folder
 from ..ops.backups.restoring import from_file
 from ..ops.backups.taking import scratch_folder, take_backup
 from .bodies import Stream
-from .credentials import Hidden, needs_permission
 from .dumps import dump
 from .limits import MIB, MOST_LOADED, Refused
 from .statements import ANSWERS
+from .tables import needs_permission
 
 MAGIC = b"SQLite format 3\x00"
-_COLUMN = "SELECT 1 FROM pragma_table_xinfo(?) WHERE lower(name) = ?"
 
 
-def copy_of(node: Gateway, query: Mapping[str, str], hidden: Hidden) -> IO[bytes]:
+def copy_of(node: Gateway, query: Mapping[str, str], allowed: AllowedTables) -> IO[bytes]:
     """Copy the database into a temporary file, which is deleted when it is closed.
 
     ``query`` may have `fmt=sql` for a dump, `tables=` to limit the dump, `compress` and `vacuum`. Raises Refused, and
@@ -33,10 +33,8 @@ def copy_of(node: Gateway, query: Mapping[str, str], hidden: Hidden) -> IO[bytes
     """
     as_text = query.get("fmt", "").lower() == "sql"
     names = {name.strip().lower() for name in query.get("tables", "").split(",") if name.strip() and as_text}
-    for table, column in sorted(hidden):
-        # A dump has no statistics but sqlite_stat1, and those of a file show only what its tables have.
-        if (not names or table in names) and not table.startswith("sqlite_") and node.rows(_COLUMN, (table, column)):
-            raise needs_permission(f"a backup that contains {table}.{column}")
+    if allowed.limited and not as_text:  # a file also has statistics, keys, and deleted rows in its free pages
+        raise needs_permission("a backup without ?fmt=sql")
     with scratch_folder(node.config) as folder:
         made = folder / "copy.sqlite3"
         node.copy_to(made)
@@ -47,7 +45,7 @@ def copy_of(node: Gateway, query: Mapping[str, str], hidden: Hidden) -> IO[bytes
             if as_text:
                 text = folder / "copy.sql"
                 with text.open("w", encoding="utf-8", newline="") as file:
-                    file.writelines(dump(connection, names))
+                    file.writelines(dump(connection, names, allowed))
                 made = text
         if "compress" in query:
             packed = folder / "copy.gz"
@@ -61,12 +59,10 @@ def _leave_out_ours(connection: SQLiteConnection) -> None:
     # One file; and nothing of what is dropped is to be found in its free pages.
     connection.pragma("journal_mode", "delete")
     connection.pragma("secure_delete", 1)
-    tables = connection.execute("SELECT name FROM sqlite_schema WHERE type = 'table'").fetchall()
-    for (name,) in tables:
-        if str(name).startswith(PREFIX) or name == ANSWERS:
-            connection.execute(f"DROP TABLE {quoted(str(name))}")
-        elif name == "raftsqlite_cache":  # it may hold sessions, and a restore would empty it anyway
-            connection.execute("DELETE FROM raftsqlite_cache")
+    drop_our_parts(connection)
+    connection.execute(f"DROP TABLE IF EXISTS {ANSWERS}")
+    if connection.table_exists("main", "raftsqlite_cache"):  # it may hold sessions, and a restore would empty it
+        connection.execute("DELETE FROM raftsqlite_cache")
 
 
 def load_file(alias: str, node: Gateway, begun: bytes, rest: Stream, backups: Path) -> None:

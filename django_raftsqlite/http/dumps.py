@@ -9,9 +9,10 @@ from typing import Any
 import apsw
 
 from ..backend.gateway import SQLiteConnection
-from ..core.sqlite.text import quoted, tokens, without_comments
+from ..backend.web.http_tables import ALL_TABLES, AllowedTables
+from ..core.sqlite.text import folded, quoted, tokens, without_comments
 from .limits import Refused
-from .statements import OURS
+from .tables import OURS, Schema, not_allowed
 
 _VALUE = "iif(typeof({0}) = 'text', CAST({0} AS BLOB), quote({0}))"
 """A column's value for :func:`_literal`. A text may have null characters, or bytes that are not UTF-8."""
@@ -28,8 +29,13 @@ _SQLITES = {
 """SQLite's own tables in a dump: the statement before their rows, and the table and the values of each row."""
 
 
-def dump(connection: SQLiteConnection, names: Collection[str] = ()) -> Iterator[str]:
-    """Yield the statements in rqlite's format. ``names`` are the only tables, in lower case. Raises Refused."""
+def dump(
+    connection: SQLiteConnection, names: Collection[str] = (), allowed: AllowedTables = ALL_TABLES
+) -> Iterator[str]:
+    """Yield the statements in rqlite's format. ``names`` are the only tables, in lower case.
+
+    Raises Refused, also if the dump would have a table that is not ``allowed``.
+    """
     listed: Any = connection.execute(
         "SELECT name, list.type, wr, sql FROM pragma_table_list AS list JOIN sqlite_schema USING (name)"
         " WHERE schema = 'main' AND list.type IN ('table', 'virtual') AND sqlite_schema.type = 'table'"
@@ -42,6 +48,7 @@ def dump(connection: SQLiteConnection, names: Collection[str] = ()) -> Iterator[
     tables = [table for table in listed if is_wanted(table[0])]
     if unknown := {*names} - {table[0].lower() for table in tables}:
         raise Refused(f"no such table: {min(unknown)}")
+    _require_allowed(Schema.read(connection, allowed), [table[0] for table in tables])
     yield "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n"
     for name, kind, without_rowid, sql in tables:
         if not name.startswith("sqlite_"):
@@ -58,6 +65,13 @@ def dump(connection: SQLiteConnection, names: Collection[str] = ()) -> Iterator[
     )
     yield from (_ended(sql) for name, table, sql in found if is_wanted(table) and not name.startswith(OURS))
     yield "COMMIT;\n"
+
+
+def _require_allowed(schema: Schema, tables: list[str]) -> None:
+    excluded = schema.excluded() if schema.allowed.limited else {}
+    for name in map(folded, tables):
+        if name in excluded and not name.startswith("sqlite_"):  # of those, it has only rows about the others
+            raise not_allowed(excluded[name])
 
 
 def _sqlites_rows(connection: SQLiteConnection, name: str, is_wanted: Callable[[str], bool]) -> Iterator[str]:

@@ -11,7 +11,7 @@ from typing import Any, Literal, NamedTuple
 from ..backend.gateway import SeenState, SQLiteValue
 from ..core.common.decoding import NotUtf8, decode
 from ..core.sqlite.text import statements, tokens, traits, without_comments
-from .limits import MOST_LISTS, MOST_STATEMENTS, Refused
+from .limits import MOST_LISTS, MOST_STATEMENTS
 
 _UNITS = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "μs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
 _PART = re.compile(r"(\d+(?:\.\d*)?|\.\d+)(ns|us|µs|μs|ms|s|m|h)", re.ASCII)
@@ -189,7 +189,6 @@ class Unit(NamedTuple):
     parts: tuple[str, ...]
     values: Any
     reads: bool
-    refusal: Refused | None = None
 
     @property
     def unbounded(self) -> bool:

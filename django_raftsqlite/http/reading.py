@@ -3,34 +3,32 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Callable, Collection, Generator, Iterator, Sequence
 from contextlib import closing
-from functools import partial
+from functools import cache, partial
 from itertools import chain, islice
 from typing import Any
 
 import apsw
 
 from ..backend.gateway import Counts, DatabaseFile, Gateway, SQLiteConnection, from_reader
+from ..backend.web.http_tables import AllowedTables
 from ..core.common.clock import monotonic
 from ..core.sqlite.text import quoted, renamed
 from .answers import Piece, StatementOutcome, Table, encode_rows, is_of_the_statement, kept, types_of
-from .credentials import Hidden, refuse_implicit_joins
 from .limits import MOST_ANSWER, OverLimit, Refused, Room, over_limit, time_limit
 from .parsing import Options, Unit
-from .statements import LISTED, OURS, Rules, check_text, cursor_under
+from .statements import LISTED, Rules, check, check_text, cursor_under
+from .tables import OURS, Model, Schema, model_of
 from .workers import Allowed, in_worker
 
 _LISTS = re.compile("sqlite_(master|schema)", re.IGNORECASE)
 _LISTED = dict.fromkeys(("sqlite_master", "sqlite_schema"), quoted(LISTED))
-_VIEW = f"CREATE TEMP VIEW IF NOT EXISTS {quoted(LISTED)} AS SELECT * FROM main.sqlite_schema WHERE " + " AND ".join(
-    f"tbl_name NOT GLOB '{prefix}*' AND name NOT GLOB '{prefix}*'" for prefix in OURS
-)
-"""Hides the package's own tables from the list of tables, because many tools query every table that they find."""
+_OURS = re.compile("|".join(OURS), re.IGNORECASE)
 
 
 def read(
-    node: Gateway, units: Sequence[Unit], options: Options, hidden: Hidden, room: Room, *, counts: Counts
+    node: Gateway, units: Sequence[Unit], options: Options, allowed: AllowedTables, room: Room, *, counts: Counts
 ) -> tuple[list[StatementOutcome], Room]:
     """Run reads, which all see one state of the database. Return their outcomes, and the room that is left.
 
@@ -39,7 +37,7 @@ def read(
     told: list[StatementOutcome] = []
     pieces: list[Piece] = []
     items: Iterator[bytes | tuple[StatementOutcome, Room]] = in_worker(
-        node, _read, units, options, hidden, room, counts=counts, seconds=time_limit(options.longest)
+        node, _read, units, options, allowed, room, counts=counts, seconds=time_limit(options.longest)
     )
     try:
         for item in items:
@@ -60,7 +58,7 @@ def _read(
     file: DatabaseFile,
     units: Sequence[Unit],
     options: Options,
-    hidden: Hidden,
+    allowed: AllowedTables,
     room: Room,
     *,
     counts: Counts,
@@ -74,7 +72,8 @@ def _read(
         connection.counters.continue_from(counts)
         connection.execute("BEGIN")
         connection.execute("SELECT 1 FROM sqlite_schema").fetchone()
-        select = partial(_select, connection, options=options, hidden=hidden, room=room)
+        model = cache(lambda: model_of(file, Schema.read(connection, allowed)))
+        select = partial(_select, connection, model, limited=allowed.limited, options=options, room=room)
         yield Allowed(seconds)
         for unit in units:
             began = monotonic()
@@ -90,18 +89,21 @@ def _read(
 
 
 def _select(
-    connection: SQLiteConnection, sql: str, values: Any, *, options: Options, hidden: Hidden, room: Room
+    connection: SQLiteConnection,
+    model: Callable[[], Model],
+    sql: str,
+    values: Any,
+    *,
+    limited: bool,
+    options: Options,
+    room: Room,
 ) -> Generator[bytes, None, Table]:
     """Yield the pieces of a statement's rows, and return its table without them.
 
     Raises Refused, PEP 249's exceptions and what binding raises.
     """
-    check_text(sql)
-    refuse_implicit_joins(sql, hidden)
-    rules = Rules(hidden)
-    if _LISTS.search(sql):
-        sql = renamed(sql, _LISTED)
-        connection.execute(_VIEW)
+    sql = _authorized(connection, model, sql, limited=limited)
+    rules = Rules(limited=limited)
     try:
         with cursor_under(rules, connection) as (cursor, columns):
             first = list(islice(cursor.execute(sql, values or None, can_cache=False), 1))
@@ -118,3 +120,22 @@ def _select(
             raise Refused("a text in the answer is not valid UTF-8: select hex(...) instead") from error
         raised = over_limit(error) or from_reader(error)
         raise raised from (None if raised is error else error)
+
+
+def _authorized(connection: SQLiteConnection, model: Callable[[], Model], sql: str, *, limited: bool) -> str:
+    """Return a statement with the client's own list of tables in the place of SQLite's. Raises Refused."""
+    check_text(sql)
+    if (limited or _OURS.search(sql)) and (refusal := check(model(), sql).refusal):
+        raise refusal
+    if not _LISTS.search(sql):
+        return sql
+    _create_list(connection, model().excluded if limited else ())
+    return renamed(sql, _LISTED)
+
+
+def _create_list(connection: SQLiteConnection, excluded: Collection[str]) -> None:
+    """Create a list of tables without the excluded ones and ours, because many tools query all that they find."""
+    conditions = [f"tbl_name NOT GLOB '{prefix}*' AND name NOT GLOB '{prefix}*'" for prefix in OURS]
+    conditions.append(f"tbl_name COLLATE NOCASE NOT IN ({','.join(map(apsw.format_sql_value, excluded))})")
+    select = f"SELECT * FROM main.sqlite_schema WHERE {' AND '.join(conditions)}"
+    connection.execute(f"CREATE TEMP VIEW IF NOT EXISTS {quoted(LISTED)} AS {select}")

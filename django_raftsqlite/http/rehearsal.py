@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 import apsw
 
 from ..backend.gateway import DatabaseFile, Gateway, SQLiteConnection
+from ..backend.web.http_tables import AllowedTables
 from .answers import encode_rows
-from .credentials import Hidden
 from .limits import MOST_ANSWER, OverLimit, Room, over_limit, time_limit
 from .parsing import Options
 from .statements import Checked, Guard, Rules, cursor_under
@@ -31,7 +31,7 @@ class Planned(NamedTuple):
 
 
 def rehearse(
-    node: Gateway, planned: Sequence[Planned], options: Options, hidden: Hidden, *, foreign_keys: bool
+    node: Gateway, planned: Sequence[Planned], options: Options, allowed: AllowedTables, *, foreign_keys: bool
 ) -> list[Checked]:
     """Return one answer for each statement. Raises Unavailable."""
     fatal: dict[int, OverLimit] = {}
@@ -39,7 +39,7 @@ def rehearse(
     while True:
         found: list[Checked] = []
         answers = in_worker(
-            node, _rehearse, planned, fatal, options, hidden=hidden, room=room, foreign_keys=foreign_keys
+            node, _rehearse, planned, fatal, options, allowed=allowed, room=room, foreign_keys=foreign_keys
         )
         try:
             for checked in answers:
@@ -57,13 +57,13 @@ def _rehearse(
     fatal: Mapping[int, OverLimit],
     options: Options,
     *,
-    hidden: Hidden,
+    allowed: AllowedTables,
     room: Room,
     foreign_keys: bool,
 ) -> Iterator[Checked | Allowed]:
     """Yield an answer for each statement. The ``fatal`` ones have ended an earlier attempt, and are left out."""
     with ExitStack() as stack:
-        guard = stack.enter_context(closing(Guard(file, hidden)))
+        guard = stack.enter_context(closing(Guard(file, allowed)))
         overlay = None
         if any(each.rehearsed for each in planned):
             overlay = stack.enter_context(file.overlay())

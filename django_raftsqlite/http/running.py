@@ -11,21 +11,20 @@ from itertools import groupby
 
 from ..backend.gateway import Connection, Counts, Ended, Gateway, Result, may_count
 from ..backend.gateway.batches import Answer, Limit, count_dropped, ended_after, run, run_together
+from ..backend.web.http_tables import AllowedTables
 from ..core.common.clock import monotonic
 from ..core.common.interruptions import InternalTimeoutError, is_done, raise_if_interruption
 from ..core.exceptions import CommitOutcomeUnknown, IntegrityError, WriteAborted
 from ..core.sqlite.text import traits
 from .answers import MISTAKES, OUTAGES, StatementOutcome, Table, Written, encode_rows, logged, types_of
-from .credentials import Hidden, masked, needs_permission
 from .limits import MAX_WAIT_SECONDS, SLOWEST, OverLimit, Refused, Room, overdue, time_limit
-from .parsing import BadRequest, ClientStatement, Options, Unit, is_unbounded, units_of
+from .parsing import BadRequest, Options, Unit, is_unbounded, units_of
 from .reading import read
 from .rehearsal import Planned, rehearse
 from .repeated import AnsweredBefore
 from .scripts import Script
 from .sessions import catch_up
-from .statements import Checked, describe
-from .workers import in_worker
+from .statements import Checked
 
 _ORPHANS = "PRAGMA foreign_key_check"
 
@@ -62,11 +61,11 @@ def _limited(connection: Connection, seconds: float) -> Iterator[None]:
 class RequestRunner:
     """Runs the statements of one request, which has ``size`` bytes.
 
-    ``numbers`` are those of all requests of this process. The client must not learn the ``hidden`` columns.
+    ``numbers`` are those of all requests of this process. The client may use only the ``allowed`` tables.
     """
 
-    def __init__(self, node: Gateway, numbers: Numbers, options: Options, size: int, hidden: Hidden) -> None:
-        self._hidden = hidden
+    def __init__(self, node: Gateway, numbers: Numbers, options: Options, size: int, allowed: AllowedTables) -> None:
+        self._allowed = allowed
         self._node = node
         self._numbers = numbers
         self._options = options
@@ -76,26 +75,12 @@ class RequestRunner:
         self._counts = Counts(0, 0, 0)
         self._timeout = min(options.timeout or node.config.timeout + size / SLOWEST, MAX_WAIT_SECONDS)
 
-    def units(self, asked: Sequence[ClientStatement]) -> list[Unit]:
-        """Return the units to run, whose `RETURNING` clauses reveal no hidden column."""
-        return [self._masked(unit) if self._hidden and not unit.reads else unit for unit in units_of(asked)]
-
-    def _masked(self, unit: Unit) -> Unit:
-        def describe_in_worker(select: str) -> tuple[list[str] | None, bool]:
-            (found,) = in_worker(self._node, describe, select, self._hidden)
-            return found
-
-        try:
-            return unit._replace(parts=tuple(masked(part, self._hidden, describe_in_worker) for part in unit.parts))
-        except Refused as refusal:
-            return unit._replace(refusal=refusal)
-
     def read(self, units: Sequence[Unit]) -> list[StatementOutcome]:
         """Run reads on one snapshot of this node's file. Raises StaleRead and Unavailable."""
         if not self._fresh:  # after a write, this node has all that came before it
             catch_up(self._node, self._options, self._timeout)
             self._fresh = True
-        told, self._room = read(self._node, units, self._options, self._hidden, self._room, counts=self._counts)
+        told, self._room = read(self._node, units, self._options, self._allowed, self._room, counts=self._counts)
         return told
 
     def run(self, units: Sequence[Unit], *, tables: bool) -> list[StatementOutcome]:
@@ -179,7 +164,7 @@ class RequestRunner:
                 table, _, parent, _ = min(orphans, key=str)
                 raise Refused(f"FOREIGN KEY constraint failed: a row of {table} refers to a missing row of {parent}")
 
-        return self.transact(self.units(script.statements), before, after, foreign_keys=script.foreign_keys)
+        return self.transact(units_of(script.statements), before, after, foreign_keys=script.foreign_keys)
 
     def queue(self, units: Sequence[Unit]) -> None:
         """Queue writes, and wait for them only if the client asks to. Their SQL errors are not reported.
@@ -234,12 +219,12 @@ class RequestRunner:
                 part,
                 unit.values,
                 time_limit(self._options.longest if unit.unbounded else None),
-                not rehearsed and unit.refusal is None and (together or not unit.reads),
+                not rehearsed and (together or not unit.reads),
             )
             for unit in units
             for part in unit.parts
         ]
-        check = partial(rehearse, self._node, planned, self._options, self._hidden, foreign_keys=foreign_keys)
+        check = partial(rehearse, self._node, planned, self._options, self._allowed, foreign_keys=foreign_keys)
         checked = check()
         if not all(each.known for each in checked):
             # The table may be in the queue, or new on another node. Without a leader, the write itself will say so.
@@ -250,10 +235,7 @@ class RequestRunner:
         answers: Iterator[Checked] = iter(checked)
         for unit in units:
             each = [next(answers) for _ in unit.parts]
-            found = [unit.refusal, *(one.refusal for one in each)]
-            if together or not unit.reads:
-                wanted = [one.wanted for one in each if one.wanted]
-                found += [needs_permission(f"using {name} in a write or its transaction") for name in wanted]
+            found = [one.refusal for one in each]
             if len(unit.parts) > 1 and unit.values:
                 found.insert(0, Refused("a string with several statements cannot have parameters"))
             yield next(filter(None, found), None)

@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
-from functools import lru_cache
+from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
 import apsw
 
-from ..backend.gateway import PREFIX, DatabaseFile, SQLiteConnection
+from ..backend.gateway import DatabaseFile, SQLiteConnection
+from ..backend.web.http_tables import AllowedTables
 from ..core.sqlite.sql import pragmas
-from ..core.sqlite.text import CONTROL, DEFINING, tokens, traits
-from .credentials import NOTHING, Hidden, named_table, refuse_implicit_joins
+from ..core.sqlite.text import CONTROL, folded, tokens, traits
 from .limits import Refused
-
-OURS: Final = (PREFIX, PREFIX.lstrip("_"))
-"""The prefixes of the package's own tables, which hold other clients' answers, keys and cache entries."""
+from .tables import OURS, PHYSICAL, ROW_PRAGMAS, Model, Schema, for_model, model_of, needs_permission, not_allowed
 
 ANSWERS: Final = "raftsqlite_answers"
 """The table of the answers to requests with an Idempotency-Key."""
@@ -51,8 +50,6 @@ _OF_A_TABLE: Final = frozenset(
 )
 """Actions whose second argument is a table."""
 _SILENT: Final = frozenset({apsw.SQLITE_SELECT, apsw.SQLITE_RECURSIVE, apsw.SQLITE_ANALYZE})
-_PHYSICAL: Final = frozenset({"bytecode", "dbstat", "sqlite_dbpage", "sqlite_stmt", "tables_used"})
-"""Tables that show pages, and the statements of this process."""
 _FUNCTIONS: Final = frozenset({"fts3_tokenizer", "load_extension", "sqlite_log"})
 """Functions that reach beyond the database."""
 _READ_PRAGMAS: Final = pragmas.STATE.keys() | pragmas.HARMLESS - {"shrink_memory"}
@@ -62,15 +59,14 @@ _READ_PRAGMAS: Final = pragmas.STATE.keys() | pragmas.HARMLESS - {"shrink_memory
 class Rules:
     """SQLite's authorizer for one statement (https://sqlite.org/c3ref/set_authorizer.html).
 
-    ``refusal`` describes a forbidden action, or is None. The ``hidden`` columns read as NULL, and ``wanted`` names
-    one that the statement has asked for. If the text of a ``write`` is given, the package's own triggers may do
-    anything. SQLite reports a common table expression as it reports a trigger, so the text must use no such name.
+    ``refusal`` describes a forbidden action, or is None. A client that is ``limited`` to some tables may do less. If
+    the text of a ``write`` is given, the package's own triggers may do anything. SQLite reports a common table
+    expression as it reports a trigger, so the text must use no such name.
     """
 
-    def __init__(self, hidden: Hidden = NOTHING, write: str | None = None) -> None:
-        self._hidden = hidden
+    def __init__(self, *, limited: bool = False, write: str | None = None) -> None:
+        self._limited = limited
         self._trusted = () if write is None or any(prefix in write.lower() for prefix in OURS) else OURS
-        self.wanted: str | None = None
         self.refusal: str | None = None
 
     def __call__(
@@ -78,14 +74,14 @@ class Rules:
     ) -> int:
         if within is not None and within.startswith(self._trusted):
             return apsw.SQLITE_OK
+        name = (first or "").lower()
+        if self.refusal is None and self._limited:
+            self.refusal = _fault_if_limited(action, name)
         if self.refusal is None:
-            self.refusal = _fault(action, (first or "").lower(), second, schema)
+            self.refusal = _fault(action, name, second, schema)
         if self.refusal is not None:
             return apsw.SQLITE_DENY
-        if action == apsw.SQLITE_PRAGMA and (first or "").lower() == "optimize":  # accepted, as the driver does
-            return apsw.SQLITE_IGNORE
-        if action == apsw.SQLITE_READ and ((first or "").lower(), (second or "").lower()) in self._hidden:
-            self.wanted = f"{first}.{second}"
+        if action == apsw.SQLITE_PRAGMA and name == "optimize":  # accepted, as the driver does
             return apsw.SQLITE_IGNORE
         return apsw.SQLITE_OK
 
@@ -131,8 +127,16 @@ def _fault(action: int, first: str, second: str | None, schema: str | None) -> s
     return f"{name.removeprefix('SQLITE_').replace('_', ' ')} is not allowed here"
 
 
+def _fault_if_limited(action: int, name: str) -> str | None:
+    if action == apsw.SQLITE_PRAGMA and name in ROW_PRAGMAS:
+        return str(needs_permission(f"PRAGMA {name}"))
+    if action == apsw.SQLITE_CREATE_TRIGGER:  # it also runs in the site's own writes, which nothing checks
+        return str(needs_permission("CREATE TRIGGER"))
+    return None
+
+
 def _fault_of_table(name: str) -> str | None:
-    return f"the table {name} is not available to clients" if name.startswith(OURS) or name in _PHYSICAL else None
+    return str(not_allowed(name)) if name.startswith(OURS) or name in PHYSICAL else None
 
 
 def check_text(sql: str) -> None:
@@ -147,118 +151,114 @@ def check_text(sql: str) -> None:
 
 
 class Checked(NamedTuple):
-    """``refusal``: why a statement may not run. ``known``: SQLite could prepare it with the present schema.
-
-    ``wanted`` names a hidden column, or its table, that the statement may read. It then needs an authorizer.
-    """
+    """``refusal``: why a statement may not run. ``known``: SQLite could prepare it with the present schema."""
 
     refusal: Refused | None
     known: bool = True
-    wanted: str | None = None
 
 
 class Guard:
     """Authorizes writes in advance, because the nodes apply them without a client's authorizer.
 
-    A worker process prepares each statement on a model of the database: its schema in memory, without rows. There,
-    CREATE, DROP and ALTER take effect for the later statements of the same request.
+    A worker process prepares each statement on the client's model of the database. There, CREATE, DROP and ALTER
+    take effect for the later statements of the same request.
     """
 
-    def __init__(self, file: DatabaseFile, hidden: Hidden) -> None:
-        self._model = _model(file)
-        self._hidden = hidden
+    def __init__(self, file: DatabaseFile, allowed: AllowedTables) -> None:
+        with closing(file._replace(registrars=()).open_reader()) as reader:
+            self._model = model_of(file, Schema.read(reader, allowed))
         self._known: dict[str, Checked] = {}
 
     def check(self, sql: str) -> Checked:
         """Check the next statement of a request."""
-        if traits(sql).verb in DEFINING:
+        verb = traits(sql).verb
+        # ANALYZE adds the tables of statistics, which a limited client's model must lack.
+        if verb in {"CREATE", "DROP", "ALTER"} or (verb == "ANALYZE" and not self._model.allowed.limited):
             self._known.clear()
-            if not self._model.in_transaction:
-                self._model.execute("BEGIN")
-            return _check(self._model, sql, self._hidden, defines=True)
+            if not self._model.connection.in_transaction:
+                self._model.connection.execute("BEGIN")
+            return check(self._model, sql, defines=True)
         if sql not in self._known:
-            self._known[sql] = _check(self._model, sql, self._hidden, defines=False)
+            self._known[sql] = check(self._model, sql)
         return self._known[sql]
 
     def close(self) -> None:
         """Undo the request's changes of the model, which serves the next request too."""
-        if self._model.in_transaction:
-            self._model.execute("ROLLBACK")
-
-
-def describe(file: DatabaseFile, select: str, hidden: Hidden) -> Iterator[tuple[list[str] | None, bool]]:
-    """Yield the names of a SELECT's columns, or None if it has an error, and whether it reads a hidden column."""
-    model = _model(file)
-    rules = Rules(hidden)
-    _column_names(model, select, rules)
-    yield _column_names(model, select, None), rules.wanted is not None  # hiding a column changes its name
-
-
-def _model(file: DatabaseFile) -> SQLiteConnection:
-    with closing(file._replace(registrars=()).open_reader()) as reader:
-        schema = reader.execute("SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL ORDER BY rowid").fetchall()
-    return _model_of(file, tuple(str(sql) for (sql,) in schema))
-
-
-@lru_cache(maxsize=1)
-def _model_of(file: DatabaseFile, schema: tuple[str, ...]) -> SQLiteConnection:
-    model = file.open_other(None)
-    # Otherwise SQLite runs INSERT ... SELECT * by copying whole rows, and asks no authorizer about their columns.
-    model.pragma("count_changes", 1)
-    for sql in schema:
-        with suppress(apsw.Error):  # a virtual table has made its own tables already
-            model.execute(sql)
-    return model
-
-
-def _column_names(model: SQLiteConnection, select: str, rules: Rules | None) -> list[str] | None:
-    """Prepare a SELECT, and return the names of its columns, or None if it has an error."""
-    with cursor_under(rules, model, runs=False) as (cursor, columns), suppress(apsw.Error):
-        cursor.execute(select, apsw._null_bindings, can_cache=False)  # type: ignore[attr-defined]
-    return [column[0] for column in columns] or None
+        if self._model.connection.in_transaction:
+            self._model.connection.execute("ROLLBACK")
 
 
 STEPS = 1_000_000
 """The SQLite steps that a schema change may take on the empty model. Only a recursion needs more."""
 
+_MISSING: Final = re.compile(r"no such (?:table|view|index|trigger): (?:main\.)?(.*)", re.DOTALL | re.IGNORECASE)
 
-def _check(model: SQLiteConnection, sql: str, hidden: Hidden, *, defines: bool) -> Checked:
-    rules = Rules(hidden, sql)
+
+def check(model: Model, sql: str, *, defines: bool = False) -> Checked:
+    """Prepare a statement on the model. If it ``defines`` something, run it there."""
+    rules = Rules(limited=model.allowed.limited)
     try:
         check_text(sql)
-        refuse_implicit_joins(sql, hidden)
         if defines:
-            model.set_progress_handler(lambda: True, STEPS)
-        with cursor_under(rules, model, runs=defines) as (cursor, _):
-            # can_cache: a statement from the cache was authorized before.
-            cursor.execute(sql, apsw._null_bindings, can_cache=False)  # type: ignore[attr-defined]
+            model.refuse(_unresolved_names(sql))
+            with _only_allowed_tables(model):
+                _execute(model.connection, for_model(sql, model.allowed), rules, runs=True)
+        else:
+            _execute(model.connection, sql, rules, runs=False)
     except Refused as refusal:
         return Checked(refusal)
-    except apsw.ExecTraceAbort:
-        pass
+    except apsw.NoMemError as error:
+        raise MemoryError from error
     except apsw.Error as error:
-        if isinstance(error, apsw.NoMemError):
-            raise MemoryError from error
         if rules.refusal is None:
-            # The real run will report this error, unless its schema differs.
-            ours = next((token.name for token in tokens(sql) if token.name.lower().startswith(OURS)), None)
-            unavailable = None if ours is None else Refused(f"the table {ours} is not available to clients")
-            return Checked(unavailable, known=False, wanted=named_table(sql, hidden))
+            return _unprepared(model, sql, error)
+    return Checked(None if rules.refusal is None else Refused(rules.refusal))
+
+
+def _execute(connection: SQLiteConnection, sql: str, rules: Rules, *, runs: bool) -> None:
+    connection.set_progress_handler(lambda: True, STEPS)
+    try:
+        with cursor_under(rules, connection, runs=runs) as (cursor, _), suppress(apsw.ExecTraceAbort):
+            # can_cache: a statement from the cache was authorized before.
+            cursor.execute(sql, apsw._null_bindings, can_cache=False)  # type: ignore[attr-defined]
     finally:
-        model.set_progress_handler(None)
-    if rules.refusal is None and traits(sql).verb in {"ALTER", "CREATE"}:
-        _check_names(sql, hidden, rules)
-    return Checked(None if rules.refusal is None else Refused(rules.refusal), wanted=rules.wanted)
+        connection.set_progress_handler(None)
 
 
-def _check_names(sql: str, hidden: Hidden, rules: Rules) -> None:
-    """Note in ``rules`` what the names in a schema change need.
+def _unprepared(model: Model, sql: str, error: apsw.Error) -> Checked:
+    """Judge a statement that fails on the model. It may succeed on a newer schema, and use any table there."""
+    used = [folded(name) for name in _MISSING.findall(str(error))]
+    used += [name for token in tokens(sql) if (name := folded(token.name)).startswith(OURS)]
+    try:
+        model.refuse(used)
+    except Refused as refusal:
+        return Checked(refusal)
+    return Checked(Refused(str(error)) if model.allowed.limited else None, known=False)
 
-    SQLite never authorizes a table's new name, and the names in a view or trigger only when it is used.
-    """
-    names = [token.name.lower() for token in tokens(sql)]
-    if names[1] in {"table", "index", "unique"}:  # these read no other table later on, so it is a column
-        names = [name for name in names if name not in _PHYSICAL]
-    rules.refusal = next(filter(None, map(_fault_of_table, names)), None)
-    if names[0] == "alter" or names[1] in {"trigger", "virtual"}:  # these could copy or rename a hidden column
-        rules.wanted = named_table(sql, hidden)
+
+def _unresolved_names(sql: str) -> list[str]:
+    """Return the names in a schema change that may be tables which SQLite does not look up, or not yet."""
+    names = [folded(token.name) for token in tokens(sql)]
+    if names[0] == "drop" or {"table", "index", "unique"}.isdisjoint(names[1:2]):
+        return names
+    # The other names of a table or an index are columns, or SQLite looks them up at once.
+    return [name for before, name in pairwise(names) if before == "references" or name.startswith(OURS)]
+
+
+@contextmanager
+def _only_allowed_tables(model: Model) -> Iterator[None]:
+    """Undo a schema change, and raise Refused, if it has given a table a name that is not allowed."""
+    before = model.tables()
+    model.connection.execute("SAVEPOINT definition")
+    try:
+        yield
+        new = sorted(model.tables() - before, key=len)  # a virtual table comes before its shadow tables
+        model.refuse(new)
+        if new and not model.allowed.allows(new[0]):
+            raise not_allowed(new[0])
+    except Refused:
+        model.connection.execute("ROLLBACK TO definition")
+        raise
+    finally:
+        if model.connection.in_transaction:  # an interruption ends it
+            model.connection.execute("RELEASE definition")

@@ -44,6 +44,7 @@ PERMISSIONS = (
     "keys-read",
     "keys-write",
 )
+_WITH_TABLES = ("query", "execute", "backup", "load")
 _ONLY_IN_RQLITE = ("join", "join-read-only", "join-read-replica", "remove", "snapshot", "ui")
 """Permissions that grant nothing here. They are accepted so that rqlite's files work unchanged."""
 _HASH = re.compile(r"(pbkdf2_sha\d+|argon2|bcrypt(_sha256)?|scrypt|md5)\$")
@@ -119,6 +120,11 @@ class Users:
         users = self._users
         granted = {each for who in (name, EVERYBODY) if who in users for each in users[who].permissions}
         return ALL in granted or granted.issuperset(permissions)
+
+    def limited(self) -> list[str]:
+        """Return the users who may run SQL or take dumps, but only with the listed tables."""
+        using = [name for name in self._users if any(self.may(name, [each]) for each in _WITH_TABLES)]
+        return [name for name in using if not self.may(name, [CREDENTIALS])]
 
     def _is_right(self, name: str, password: str) -> bool:
         user = self._users.get(name)

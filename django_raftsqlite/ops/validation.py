@@ -15,7 +15,19 @@ from ..backend.configuration.purposes import only_caches
 from ..backend.consistency import reads
 from ..backend.nodes import aliases
 from ..core.node.start.members_file import is_alone
-from .checks import caches, compatibility, contrib, libraries, migrations, moving, node, plain_schemas, settings, site
+from .checks import (
+    caches,
+    compatibility,
+    contrib,
+    http,
+    libraries,
+    migrations,
+    moving,
+    node,
+    plain_schemas,
+    settings,
+    site,
+)
 
 __all__ = ["DatabaseValidation", "Messages", "check_alias", "check_deployment", "check_group", "check_settings"]
 
@@ -67,6 +79,7 @@ def check_settings(
     found += moving.of_aliases(configurations)
     found += moving.of_comparisons(configurations)
     found += migrations.of_skipped(configurations)
+    found += http.of_tables()
     found += site.of_storages()
     found += site.of_uploads(configurations)
     found += compatibility.of_constraints(configurations)

@@ -21,6 +21,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.support.http_client import users_file
 from tests.support.http_server import HTTPServer
 
 from .cluster import wait_until
@@ -47,6 +48,12 @@ def test_the_examples_of_the_documentation_work(tmp_path: Path) -> None:
     assert "128000" in said[0]
     assert "Ulm 128000\nBern 134000" in said[1]
     assert 'http://10.0.0.7:9200["search"]' in said
+
+
+def test_the_server_names_the_users_who_can_use_no_table(tmp_path: Path) -> None:
+    users = users_file(tmp_path, {"username": "reports", "perms": ["query"]}, {"username": "eva", "perms": ["all"]})
+    with HTTPServer(tmp_path, users=users) as server:
+        assert "these users can use no table: reports. List" in server._site.started[-1].output
 
 
 def run_examples(server: HTTPServer) -> list[str]:

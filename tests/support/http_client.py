@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import io
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 from wsgiref.util import FileWrapper
 
+from django.db.backends.sqlite3._functions import register
+
 from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.core.node.registry import close_node, open_node
 from django_raftsqlite.http.api import Api
 from django_raftsqlite.http.users import Users
 from django_raftsqlite.http.wsgi import application
@@ -82,6 +86,23 @@ class Client:
         (result,) = self.post("/db/query", sql).results
         assert "error" not in result, result
         return result.get("values", [])
+
+
+@contextmanager
+def hosted_node(folder: Path) -> Iterator[NodeConfig]:
+    """Host a node with a new database in the folder, and yield its configuration."""
+    config = NodeConfig(
+        name=folder / "db.sqlite3",
+        address="localhost",
+        peers=("localhost",),
+        durable=False,
+        registrars=(register,),
+    )
+    open_node(config).backend()  # as `raft http` does before it listens
+    try:
+        yield config
+    finally:
+        close_node(config.name)
 
 
 def open_api(config: NodeConfig, backups: Path | None = None) -> Api:

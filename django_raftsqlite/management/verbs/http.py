@@ -9,8 +9,11 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError
 
+from ...backend.web.http_tables import SETTING
 from ...core.common.addresses import is_loopback, parse_address, with_port
 from ...core.exceptions import OperationalError
 from ...core.node.registry import open_node
@@ -61,15 +64,17 @@ def run(context: Context) -> None:
         raise CommandError(NO_USERS)
     config = dataclasses.replace(config, reluctant=False)
     try:
-        api = Api(alias, config, Users(Path(options["users"])), backups)
+        users = Users(Path(options["users"]))
+        api = Api(alias, config, users, backups)
         open_node(config).backend()
         server = make_server(api, host, port, loads=backups is not None)
     except ImportError as error:
         raise CommandError('waitress is not installed: pip install "waitress>=3.0.1"') from error
     except (OSError, ValueError) as error:  # the latter: waitress cannot resolve the host
         raise CommandError(f"--bind {options['bind']}: {error}") from error
-    except (UsersFault, OperationalError) as error:
+    except (UsersFault, ImproperlyConfigured, OperationalError) as error:
         raise CommandError(str(error)) from error
+    _warn_of_users_without_tables(context, users.limited())
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: sys.exit())  # which the server's run() takes for the wish to end
     url = given or _default_url(host, _listening(server)[0][1], config.address)
@@ -79,6 +84,14 @@ def run(context: Context) -> None:
         context.write(serving)
         context.notify(f"READY=1\nSTATUS={serving}")
         server.run()
+
+
+def _warn_of_users_without_tables(context: Context, limited: list[str]) -> None:
+    if limited and not hasattr(settings, SETTING):
+        context.warn(
+            f"{SETTING} is not set, so these users can use no table: {', '.join(limited)}. List their tables, as in "
+            f'{SETTING} = ["shop_product"], or give them the permission "credentials"'
+        )
 
 
 def _listening(server: Any) -> list[tuple[str, int]]:

@@ -57,20 +57,21 @@ def export(config: NodeConfig, get: Callable[[Path], T], target: Path, progress:
             layout = layout_of(reader)
         with files.replacing(target, draft=Path(folder, "prepared.sqlite3")) as prepared:
             prepare(fetched, prepared, layout, config.registrars, MODE)
-            _drop_our_parts(prepared)
+            with closing(UnhookedConnection(str(prepared))) as writer:  # it notes the lock tokens for a restore
+                drop_our_parts(writer)
             os.close(files.create(target, MODE))  # fails if somebody has taken the name meanwhile
         files.sync(target.parent)
     return result
 
 
-def _drop_our_parts(path: Path) -> None:
-    with closing(UnhookedConnection(str(path))) as writer:  # it notes the lock tokens for a restore
-        drop_internal_tables(writer)
-        # Plain SQLite could not write beside those indexes. A consumer of a loaded file gets its triggers back.
-        ours = f"name GLOB '{COMPANION}*' OR type = 'trigger' AND name GLOB '{CHANGES}*'"
-        parts: Any = writer.execute(f"SELECT type, name FROM sqlite_schema WHERE {ours}")
-        for kind, name in parts.fetchall():
-            writer.execute(f"DROP {kind} {quoted(name)}")
+def drop_our_parts(writer: apsw.Connection) -> None:
+    """Drop what only a cluster needs from a copy of its database, so that plain SQLite can use the copy."""
+    drop_internal_tables(writer)
+    # Plain SQLite could not write beside those indexes. A consumer of a loaded file gets its triggers back.
+    ours = f"name GLOB '{COMPANION}*' OR type = 'trigger' AND name GLOB '{CHANGES}*'"
+    parts: Any = writer.execute(f"SELECT type, name FROM sqlite_schema WHERE {ours}")
+    for kind, name in parts.fetchall():
+        writer.execute(f"DROP {kind} {quoted(name)}")
 
 
 def latest_migrations(path: Path) -> list[str]:

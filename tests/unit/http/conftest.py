@@ -6,27 +6,16 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from django.db.backends.sqlite3._functions import register
 
 from django_raftsqlite.core.node.api import NodeConfig
-from django_raftsqlite.core.node.registry import close_node, open_node
-from tests.support.http_client import Client, open_api
+from tests.support.http_client import Client, hosted_node, open_api
 
 
 @pytest.fixture(scope="package")
 def node_config(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeConfig]:
     """The configuration of a node that this process hosts."""
-    folder = tmp_path_factory.mktemp("http")
-    config = NodeConfig(
-        name=folder / "db.sqlite3",
-        address="localhost",
-        peers=("localhost",),
-        durable=False,
-        registrars=(register,),
-    )
-    open_node(config).backend()  # as `raft http` does before it listens
-    yield config
-    close_node(config.name)
+    with hosted_node(tmp_path_factory.mktemp("http")) as config:
+        yield config
 
 
 @pytest.fixture

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import json
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from django_raftsqlite.backend.gateway import Gateway
+from django_raftsqlite.core.node.api import NodeConfig
 from django_raftsqlite.http.parsing import BadRequest, parse_options, parse_statements
 from tests.support.http_client import Client
 
@@ -334,6 +337,16 @@ def test_other_paths_and_methods_are_refused(client: Client) -> None:
     assert client.ask("GET", "/boot").status == 404
     answer = client.ask("GET", "/db/execute")
     assert (answer.status, answer.headers["Allow"]) == (405, "POST")
+
+
+def test_a_backup_lacks_the_indexes_and_triggers_that_an_exported_one_lacks(
+    city: Client, node_config: NodeConfig
+) -> None:
+    with closing(Gateway.open(node_config).connect(5)) as connection:
+        connection.execute("CREATE INDEX raftsqlite_sorted_city ON city(name)")
+        connection.execute("CREATE TRIGGER raftsqlite_changes_city AFTER INSERT ON city BEGIN SELECT 1; END")
+    backup = city.ask("GET", "/db/backup").body
+    assert b"Ulm" in backup and b"raftsqlite_sorted" not in backup and b"raftsqlite_changes" not in backup
 
 
 def test_a_backup_is_a_database_without_the_packages_own_tables(city: Client, tmp_path: Path) -> None:

@@ -1,0 +1,147 @@
+"""The part of the schema that a client may use, and a model of the database that has only this part.
+
+A client's statement is first prepared on the model, where SQLite itself fails to find any other table. An authorizer
+could not decide this: SQLite does not ask it about the columns of a `USING` join, or about rows that it copies whole.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from functools import lru_cache
+from typing import Any, Final, NamedTuple
+
+import apsw
+
+from ..backend.gateway import PREFIX, DatabaseFile, SQLiteConnection
+from ..backend.web.http_tables import SETTING, AllowedTables
+from ..core.sqlite.sql import pragmas
+from ..core.sqlite.text import folded, names, renamed
+from .limits import Refused
+
+OURS: Final = (PREFIX, PREFIX.lstrip("_"))
+"""The prefixes of the package's own tables, which hold other clients' answers, keys and cache entries."""
+
+PHYSICAL: Final = frozenset({"bytecode", "dbstat", "sqlite_dbpage", "sqlite_stmt", "tables_used"})
+"""Tables that show pages, and the statements of this process."""
+
+_DESCRIBING: Final = """
+    collation_list compile_options data_version database_list foreign_key_list freelist_count function_list
+    index_info index_list index_xinfo module_list page_count pragma_list table_info table_list table_xinfo
+"""
+ROW_PRAGMAS: Final = pragmas.READS - frozenset(_DESCRIBING.split())
+"""The pragmas that may read the rows of any table."""
+
+_ROW_FUNCTIONS: Final = frozenset(f"pragma_{name}" for name in ROW_PRAGMAS)
+_STATISTICS: Final = frozenset({"sqlite_sequence", "sqlite_stat1", "sqlite_stat4"})
+
+
+class Definition(NamedTuple):
+    """A row of `sqlite_schema`, with names in lower case. ``kind`` is its type, or "virtual"."""
+
+    kind: str
+    name: str
+    table: str
+    sql: str
+
+
+class Schema(NamedTuple):
+    """A database's definitions, in the order of their creation, and the tables that a client is allowed."""
+
+    definitions: tuple[Definition, ...]
+    allowed: AllowedTables
+
+    @classmethod
+    def read(cls, connection: SQLiteConnection, allowed: AllowedTables) -> Schema:
+        """Return the schema that a connection sees."""
+        rows: Any = connection.execute(
+            "SELECT iif(type = 'table' AND ifnull(rootpage, 0) = 0, 'virtual', type), name, tbl_name, sql"
+            " FROM main.sqlite_schema WHERE sql IS NOT NULL ORDER BY rowid"
+        )
+        found = (Definition(kind, folded(name), folded(table), sql) for kind, name, table, sql in rows)
+        return cls(tuple(found), allowed)
+
+    def excluded(self) -> dict[str, str]:
+        """Return the names that the client may not use, each with the name that is the reason."""
+        found = {name: name for name in PHYSICAL}
+        for each in self.definitions:
+            if each.table.startswith(OURS) or not self.allowed.allows(each.table):
+                found[each.name] = each.table
+            elif each.name.startswith(OURS):
+                found[each.name] = each.name
+        if self.allowed.limited:
+            found |= {name: name for name in _STATISTICS | _ROW_FUNCTIONS}
+            while more := self._depending_on(found):
+                found |= more
+        return found
+
+    def _depending_on(self, excluded: Mapping[str, str]) -> dict[str, str]:
+        """Return the further names that would show the content of ``excluded`` ones, each with its reason."""
+        virtual = [each.name for each in self.definitions if each.kind == "virtual"]
+        found = {}
+        for each in self.definitions:
+            if each.name in excluded:
+                continue
+            sources = {each.table, *(owner for owner in virtual if each.name.startswith(f"{owner}_"))}
+            if each.kind in {"view", "virtual"}:
+                sources |= names(each.sql)
+            if reasons := [excluded[source] for source in sources if source in excluded]:
+                found[each.name] = min(reasons)
+        return found
+
+
+class Model(NamedTuple):
+    """A database in memory, without rows, that lacks the ``excluded`` names. It belongs to one worker process."""
+
+    connection: SQLiteConnection
+    allowed: AllowedTables
+    excluded: Mapping[str, str]
+
+    def refuse(self, used: Iterable[str]) -> None:
+        """Raise Refused if one of the names, which are in lower case, is excluded."""
+        for name in used:
+            if name in self.excluded or name.startswith(OURS):
+                raise not_allowed(self.excluded.get(name, name))
+
+    def tables(self) -> set[str]:
+        """Return the names of the model's tables and views, in lower case."""
+        rows = self.connection.execute("SELECT name FROM sqlite_schema WHERE type IN ('table', 'view')")
+        return {folded(str(name)) for (name,) in rows}
+
+
+@lru_cache(maxsize=2)  # for limited clients, and for the others
+def model_of(file: DatabaseFile, schema: Schema) -> Model:
+    """Return the model of a schema. The caller undoes its changes, since the next request gets the same model."""
+    connection = file.open_other(None)
+    excluded = schema.excluded()
+    for name in excluded.keys() & (PHYSICAL | _ROW_FUNCTIONS):
+        connection.create_module(name, object())  # type: ignore[arg-type]  # which is no table by itself
+    for each in schema.definitions:
+        if each.name not in excluded:
+            with suppress(apsw.Error):  # a virtual table has made its own tables already
+                connection.execute(for_model(each.sql, schema.allowed))
+    model = Model(connection, schema.allowed, excluded)
+    for shadow in model.tables():  # they are allowed with their virtual table
+        excluded.pop(shadow, None)
+    return model
+
+
+def for_model(definition: str, allowed: AllowedTables) -> str:
+    """Return a definition that gives a limited client's model no `sqlite_sequence`."""
+    return renamed(definition, {"autoincrement": " "}) if allowed.limited else definition
+
+
+def not_allowed(table: str) -> Refused:
+    """Return the error for a table, whose name is in lower case, that the client may not use."""
+    if table.startswith(OURS) or table in PHYSICAL:
+        return Refused(f"the table {table} is not available to clients")
+    if table.startswith("sqlite_") or table in _ROW_FUNCTIONS:
+        return needs_permission(f"the table {table}")
+    return Refused(
+        f'the table {table} is not allowed: add it to {SETTING}, or give this user the permission "credentials"'
+    )
+
+
+def needs_permission(what: str) -> Refused:
+    """Return the error for something that can show the content of any table."""
+    return Refused(f'{what} needs the permission "credentials", since it is not limited to {SETTING}')

@@ -1,0 +1,299 @@
+"""Without the permission `credentials`, a client uses only the tables in RAFTSQLITE_HTTP_TABLES, on every path."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+from django.contrib.auth import get_user_model
+from django.core.exceptions import ImproperlyConfigured
+from django.test import override_settings
+
+from django_raftsqlite.backend.gateway import Gateway
+from django_raftsqlite.cache.statements import ENTRIES
+from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.http.api import Api
+from django_raftsqlite.http.users import Users
+from django_raftsqlite.ops.validation import check_settings
+from tests.support.http_client import Client, hosted_node, users_file
+
+pytestmark = pytest.mark.slow
+
+LISTED = ["Copy", "open_*"]
+SCHEMA = """
+    CREATE TABLE vault(id INTEGER PRIMARY KEY AUTOINCREMENT, word TEXT)
+    CREATE TABLE copy(id INTEGER PRIMARY KEY AUTOINCREMENT, word TEXT)
+    CREATE INDEX by_word ON vault(word)
+    CREATE VIEW open_view AS SELECT word FROM vault
+    CREATE VIEW open_outer AS SELECT * FROM open_view
+    CREATE VIEW unlisted AS SELECT * FROM copy
+    CREATE TABLE open_log(word)
+    CREATE TRIGGER fills AFTER INSERT ON open_log BEGIN INSERT INTO copy(word) SELECT word FROM vault; END
+    CREATE VIRTUAL TABLE search USING fts5(word)
+    CREATE VIRTUAL TABLE open_index USING fts5(word, content='vault', content_rowid=id)
+    CREATE VIRTUAL TABLE open_of_view USING fts4(word, content=open_view)
+    CREATE VIRTUAL TABLE open_words USING fts5vocab(search, row)
+    INSERT INTO vault(word) VALUES('s3cret')
+    INSERT INTO search VALUES('s3cret')
+    INSERT INTO open_index(open_index) VALUES('rebuild')
+    ANALYZE
+""".strip().splitlines()
+
+READS = [
+    ("vault", "SELECT * FROM vault"),
+    ("vault", 'SELECT count(*) FROM main."VAULT"'),
+    ("vault", "SELECT 1 FROM 'vault'"),
+    ("vault", "SELECT (1, 's3cret') IN vault"),
+    ("vault", "WITH copy AS (SELECT * FROM vault) SELECT * FROM copy"),
+    ("vault", "SELECT word FROM copy FULL JOIN vault USING (word)"),
+    ("vault", "SELECT word FROM copy NATURAL FULL JOIN vault"),
+    ("vault", "SELECT * FROM open_view"),
+    ("vault", "SELECT * FROM open_outer"),
+    ("unlisted", "SELECT * FROM unlisted"),
+    ("vault", "SELECT * FROM open_index"),
+    ("vault", "SELECT block FROM open_index_data"),
+    ("vault", "SELECT * FROM open_of_view"),
+    ("search", "SELECT * FROM search('s3cret')"),
+    ("search_content", "SELECT * FROM search_content"),
+    ("search", "SELECT term FROM open_words"),
+    ("sqlite_stat1", "SELECT * FROM sqlite_stat1"),
+    ("sqlite_stat4", "SELECT sample FROM sqlite_stat4"),
+    ("sqlite_sequence", "SELECT seq FROM (SELECT 0 AS seq) FULL JOIN sqlite_sequence USING (seq)"),
+    ("pragma_foreign_key_check", "SELECT * FROM pragma_foreign_key_check"),
+    ("pragma_quick_check", "SELECT 1 FROM (SELECT 'ok' AS quick_check) NATURAL JOIN pragma_quick_check"),
+    ("integrity_check", "PRAGMA integrity_check(vault)"),
+    ("foreign_key_check", "PRAGMA foreign_key_check"),
+]
+WRITES = [
+    ("vault", "INSERT INTO copy SELECT * FROM vault"),
+    ("vault", "INSERT INTO copy(word) VALUES((SELECT word FROM open_view))"),
+    ("vault", "INSERT INTO copy(word) VALUES(1) RETURNING (SELECT word FROM vault)"),
+    ("vault", "INSERT INTO copy VALUES(1, 1) ON CONFLICT DO UPDATE SET word = (SELECT word FROM vault)"),
+    ("vault", "UPDATE copy SET word = vault.word FROM vault"),
+    ("vault", "INSERT INTO open_log VALUES('fires the trigger')"),
+    ("vault", "INSERT INTO copy(word) SELECT word FROM open_index"),
+    ("search", "INSERT INTO copy(word) SELECT term FROM open_words"),
+    ("sqlite_stat4", "INSERT INTO copy(word) SELECT sample FROM sqlite_stat4"),
+    ("pragma_foreign_key_check", "INSERT INTO copy(word) SELECT rowid FROM pragma_foreign_key_check"),
+    ("vault", "INSERT INTO vault(word) VALUES('mine')"),
+    ("vault", "UPDATE vault SET id = id RETURNING *"),
+    ("vault", "DELETE FROM vault"),
+    ("sqlite_sequence", "DELETE FROM sqlite_sequence"),
+    ("vault", "CREATE TABLE open_new AS SELECT * FROM vault"),
+    ("vault", "CREATE TABLE open_new(id REFERENCES vault)"),
+    ("vault", "CREATE VIEW open_new AS SELECT * FROM vault"),
+    ("vault", "CREATE VIRTUAL TABLE open_new USING fts5(word, content=open_outer)"),
+    ("vault", "CREATE UNIQUE INDEX open_new ON vault(word)"),
+    ("CREATE TRIGGER", "CREATE TRIGGER open_new AFTER INSERT ON copy BEGIN SELECT * FROM future; END"),
+    ("vault", "CREATE TABLE IF NOT EXISTS vault(word)"),
+    ("other", "CREATE TABLE other(word)"),
+    ("vault", "ALTER TABLE copy RENAME TO open_new"),  # SQLite rewrites the trigger
+    ("vault", "ALTER TABLE vault RENAME TO open_new"),
+    ("vault", "DROP TABLE IF EXISTS vault"),
+    ("vault", "DROP INDEX IF EXISTS by_word"),
+]
+
+
+@pytest.fixture(scope="module")
+def node_config(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeConfig]:
+    """A node for this file alone, since `sqlite_sequence` cannot be dropped."""
+    with hosted_node(tmp_path_factory.mktemp("http")) as config:
+        yield config
+
+
+def permitted(node_config: NodeConfig, folder: Path, *permissions: str, tables: Any = LISTED) -> Client:
+    users = Users(users_file(folder, {"username": "*", "perms": permissions}))
+    with override_settings(RAFTSQLITE_HTTP_TABLES=tables):
+        return Client(Api("default", node_config, users, folder))
+
+
+@pytest.fixture
+def limited(client: Client, node_config: NodeConfig, tmp_path: Path) -> Iterator[Client]:
+    """A client with every permission for SQL but `credentials`, in a database with a secret."""
+    assert not [result for result in client.execute(*SCHEMA) if "error" in result]
+    yield permitted(node_config, tmp_path, "query", "execute", "backup", "load")
+    client.execute(*(f"DROP TABLE {name}" for name in ("open_words", "open_of_view", "open_index", "search")))
+
+
+def content(client: Client) -> list[Any]:
+    return [client.rows(f"SELECT * FROM {name}") for name in ("sqlite_schema", "vault", "copy", "sqlite_sequence")]
+
+
+def require_refusal(body: bytes, name: str, sql: str) -> None:
+    assert f"{name} ".encode() in body and b"RAFTSQLITE_HTTP_TABLES" in body, (sql, body)
+    assert b"s3cret" not in body, sql
+
+
+@pytest.mark.parametrize(
+    "path", ["query", "request", "request?transaction", "execute", "execute?queue&wait", "key", "load"]
+)
+def test_no_statement_reaches_a_table_that_is_not_allowed(limited: Client, client: Client, path: str) -> None:
+    before = content(client)
+    for name, sql in READS if path == "query" else READS + WRITES:
+        if path == "load":
+            answer = limited.ask("POST", "/db/load", sql.encode())
+        elif path == "key":
+            answer = limited.post("/db/request", sql, Idempotency_Key=sql)
+        else:
+            answer = limited.post(f"/db/{path}", sql)
+        require_refusal(answer.body, name, sql)
+    assert content(client) == before
+
+
+def test_a_read_in_a_transaction_that_writes_is_refused_too(limited: Client) -> None:
+    for name, sql in READS:
+        require_refusal(limited.post("/db/request?transaction", "DELETE FROM copy", sql).body, name, sql)
+
+
+@pytest.mark.parametrize(
+    "first",
+    [
+        "CREATE TABLE IF NOT EXISTS vault(word)",
+        "ALTER TABLE copy RENAME TO vault",
+        "CREATE VIEW vault AS SELECT 1 AS word",
+        "CREATE TABLE open_new(id INTEGER PRIMARY KEY AUTOINCREMENT)",
+        "ANALYZE",
+    ],
+)
+def test_an_earlier_statement_of_the_request_opens_no_table(limited: Client, client: Client, first: str) -> None:
+    client.execute("DROP TRIGGER fills")
+    names = ("vault", "sqlite_sequence", "sqlite_stat4")
+    _, *results = limited.execute(first, *(f"INSERT INTO copy(word) SELECT 1 FROM {name}" for name in names))
+    for name, result in zip(names, results, strict=True):
+        require_refusal(str(result).encode(), name, first)
+    assert client.rows("SELECT * FROM copy") == []
+
+
+def test_a_table_can_be_given_only_a_listed_name(limited: Client, client: Client) -> None:
+    client.execute("DROP TRIGGER fills")
+    refused, renamed = limited.execute(*(f"ALTER TABLE open_log RENAME TO {name}" for name in ("other", "open_new")))
+    require_refusal(str(refused).encode(), "other", "")
+    assert "error" not in renamed and limited.rows("SELECT * FROM open_new") == []
+
+
+def test_a_statement_that_cannot_be_checked_is_not_sent(limited: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("django_raftsqlite.backend.gateway.batches.Sender.execute", None)
+    assert limited.execute("INSERT INTO copy SELECT * FROM future") == [{"error": "no such table: future"}]
+
+
+def test_a_backup_has_only_allowed_tables(limited: Client) -> None:
+    for name, query in [
+        ("?fmt=sql", ""),
+        ("?fmt=sql", "?tables=copy"),
+        ("vault", "?fmt=sql"),
+        ("vault", "?fmt=sql&tables=copy,VAULT"),
+        ("vault", "?fmt=sql&tables=open_index"),
+    ]:
+        answer = limited.ask("GET", f"/db/backup{query}")
+        assert answer.status == 400
+        require_refusal(answer.body, name, query)
+    dump = limited.ask("GET", "/db/backup?fmt=sql&tables=copy").body
+    assert b"CREATE TABLE copy" in dump and b"vault" not in dump
+
+
+def test_the_list_of_tables_has_only_those_that_can_be_read(limited: Client) -> None:
+    assert limited.rows("SELECT name FROM sqlite_master WHERE type <> 'trigger'") == [["copy"], ["open_log"]]
+
+
+@pytest.mark.parametrize("path", ["request", "request?transaction"])
+def test_a_client_creates_and_uses_the_tables_that_are_listed(limited: Client, path: str) -> None:
+    results = limited.post(
+        f"/db/{path}",
+        "CREATE TABLE open_a(id INTEGER PRIMARY KEY AUTOINCREMENT, vault TEXT)",
+        "CREATE INDEX of_a ON open_a(vault)",
+        "ALTER TABLE open_a ADD other REFERENCES copy",
+        "CREATE VIRTUAL TABLE open_b USING fts5(word)",
+        "CREATE VIRTUAL TABLE open_c USING rtree(id, low, high)",
+        "CREATE VIEW open_d AS SELECT word FROM open_b",
+        "INSERT INTO open_a(vault) VALUES('vault') RETURNING id",
+        "INSERT INTO open_b SELECT value FROM json_each('[\"found\"]')",
+        "INSERT INTO open_c VALUES(1, 2, 3)",
+        "ANALYZE",
+    ).results
+    assert not [result for result in results if "error" in result]
+    assert limited.rows("SELECT * FROM open_b('found'), open_d, open_c") == [["found", "found", 1, 2, 3]]
+    assert limited.rows("SELECT name FROM pragma_table_info('open_a')") == [["id"], ["vault"], ["other"]]
+    dropped = limited.execute("DROP VIEW open_d", *(f"DROP TABLE open_{each}" for each in "abc"))
+    assert not [result for result in dropped if "error" in result]
+
+
+def test_foreign_keys_to_other_tables_hold(limited: Client, client: Client) -> None:
+    client.execute("CREATE TABLE open_child(id REFERENCES vault)")
+    kept, orphan = limited.execute("INSERT INTO open_child VALUES(1)", "INSERT INTO open_child VALUES(2)")
+    assert kept["rows_affected"] == 1 and "FOREIGN KEY" in orphan["error"]
+    client.execute("DROP TABLE open_child")
+
+
+def test_no_table_is_allowed_by_default(client: Client, node_config: NodeConfig, tmp_path: Path) -> None:
+    client.execute("CREATE TABLE city(name)")
+    users = Users(users_file(tmp_path, {"username": "*", "perms": ["query"]}))
+    assert Client(Api("default", node_config, users)).post("/db/query", "SELECT * FROM city").results == [
+        {
+            "error": "the table city is not allowed: add it to RAFTSQLITE_HTTP_TABLES, or give this user the "
+            'permission "credentials"'
+        }
+    ]
+
+
+@pytest.mark.usefixtures("limited")
+def test_a_star_allows_all_tables_but_sqlites(node_config: NodeConfig, tmp_path: Path) -> None:
+    reports = permitted(node_config, tmp_path, "query", tables=["*"])
+    assert reports.rows("SELECT * FROM open_outer, open_index") == [["s3cret", "s3cret"]]
+    require_refusal(reports.post("/db/query", "SELECT * FROM sqlite_stat4").body, "sqlite_stat4", "")
+
+
+@pytest.mark.parametrize("permissions", [("all",), ("query", "backup", "credentials")])
+@pytest.mark.usefixtures("limited")
+def test_the_permission_allows_all(node_config: NodeConfig, tmp_path: Path, permissions: tuple[str, ...]) -> None:
+    trusted = permitted(node_config, tmp_path, *permissions)
+    assert not [sql for _, sql in READS if b"not allowed" in trusted.post("/db/query", sql).body]
+    assert trusted.rows("SELECT * FROM open_outer") == [["s3cret"]]
+    assert b"s3cret" in trusted.ask("GET", "/db/backup").body
+
+
+def test_nobody_gets_the_sessions_in_the_cache(client: Client, node_config: NodeConfig) -> None:
+    join = f"SELECT value FROM (SELECT 1 AS value) FULL JOIN {ENTRIES.name} USING (value)"
+    with closing(Gateway.open(node_config).connect(5)) as connection:
+        ENTRIES.create(connection)
+        connection.execute(f"INSERT INTO {ENTRIES.name} VALUES(1, '', 'a session', NULL, 0, 0, 0, 0)")
+        backup = client.ask("GET", "/db/backup")
+        joins = [client.post(f"/db/{path}", join, Idempotency_Key="join").body for path in ("query", "request")]
+        connection.execute(f"DROP TABLE {ENTRIES.name}")
+    assert backup.status == 200 and b"a session" not in backup.body
+    assert all(b"not available to clients" in body for body in joins)
+
+
+def test_users_without_the_permission_are_known(tmp_path: Path) -> None:
+    given = {"a": ["query"], "b": ["all"], "c": ["backup", "credentials"], "d": ["keys-read"], "e": ["load"]}
+    users = Users(users_file(tmp_path, *({"username": name, "perms": perms} for name, perms in given.items())))
+    assert users.limited() == ["a", "e"]
+
+
+def reported(**settings: Any) -> list[str | None]:
+    with override_settings(**settings):
+        return [message.id for message in check_settings() if "RAFTSQLITE_HTTP" in message.msg]
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [{"RAFTSQLITE_HTTP_TABLES": "city"}, {"RAFTSQLITE_HTTP_TABLES": [1]}, {"RAFTSQLITE_HTTP_CREDENTIALS": ["a.b"]}],
+)
+def test_a_wrong_setting_is_an_error_and_starts_no_api(node_config: NodeConfig, tmp_path: Path, wrong: Any) -> None:
+    assert reported(**wrong) == ["raftsqlite.E080"]
+    with override_settings(**wrong), pytest.raises(ImproperlyConfigured, match="RAFTSQLITE_HTTP_TABLES"):
+        Api("default", node_config, Users(users_file(tmp_path)))
+
+
+def test_a_site_that_serves_the_api_is_asked_for_the_list() -> None:
+    assert reported() == []
+    assert reported(RAFTSQLITE_HTTP_USERS="users.json") == ["raftsqlite.W080"]
+    assert reported(RAFTSQLITE_HTTP_USERS="users.json", RAFTSQLITE_HTTP_TABLES=[]) == []
+
+
+def test_a_list_with_passwords_or_sessions_gives_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert reported(RAFTSQLITE_HTTP_TABLES=["django_*"]) == ["raftsqlite.W081"]
+    monkeypatch.setattr(get_user_model()._meta, "db_table", '"Member"')
+    assert reported(RAFTSQLITE_HTTP_TABLES=["member"]) == ["raftsqlite.W081"]
