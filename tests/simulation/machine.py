@@ -50,6 +50,11 @@ class Host(HostedNode):
 
     machine: Machine
 
+    def __init__(self, config: NodeConfig) -> None:
+        super().__init__(
+            config, _FolderLock(), takes_over=False, oldest_snapshot=lambda: None, reopen_later=lambda: None
+        )
+
     def on_commit(self, index: int, term: int, payload: bytes) -> None:
         self.machine.simulation.checks.committed(self.machine, index, term, payload)
         super().on_commit(index, term, payload)
@@ -288,9 +293,7 @@ class Machine:
         host: Host | None = None
         failures = self.disk.failures
         try:
-            host = type("BoundHost", (Host,), {"machine": self})(
-                self.config, _FolderLock(), takes_over=False, oldest_snapshot=lambda: None, reopen_later=lambda: None
-            )
+            host = type("BoundHost", (Host,), {"machine": self})(self.config)
             self.host = host
             host.start()
         except Violation:

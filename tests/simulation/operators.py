@@ -30,7 +30,7 @@ from tests.support.written import members
 
 from .clients import leave_to_the_dead
 from .guests import Share
-from .machine import Host, Machine, _FolderLock
+from .machine import Host, Machine
 from .network import Network, Transport
 from .scenario import Scenario
 from .simulation import Simulation, prepared
@@ -127,7 +127,7 @@ class Server(Machine):
     def _main(self, process: Process) -> None:
         self.trouble = None
         try:
-            host = type("BoundHost", (Host,), {"machine": self})(self.config, _FolderLock())
+            host = type("BoundHost", (Host,), {"machine": self})(self.config)
             self.host = host
             host.start()
             self.replaced = False
