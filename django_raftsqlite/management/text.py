@@ -137,6 +137,8 @@ def _stored(status: NodeStatus) -> Iterable[tuple[str, str]]:
         yield "Raft log", held
     if (archive := status.get("archive")) is not None:
         yield "archive", _archive(archive, status.get("last_backup"))
+        if spans := archive.get("restorable"):
+            yield "restorable", restorable(spans)
     if snapshots := status.get("snapshots"):
         yield from (("snapshot", line) for line in _snapshots(snapshots))
 
@@ -218,6 +220,11 @@ def table(rows: Sequence[Sequence[str]]) -> Iterable[str]:
     widths = [max(len(row[column]) for row in rows) for column in range(len(rows[0]))]
     for row in rows:
         yield "  ".join(f"{cell:<{width}}" for cell, width in zip(row, widths, strict=True)).rstrip()
+
+
+def restorable(spans: Iterable[tuple[int, int]]) -> str:
+    """Return the ranges of the log that can be restored, in words."""
+    return ", ".join(f"log index {first} to {last}" for first, last in spans)
 
 
 def _archive(archive: ArchiveStatus, backup: BackupStatus | None) -> str:

@@ -243,6 +243,8 @@ def _of_archive(archive: ArchiveStatus, backup: BackupStatus | None) -> Iterator
             f"The archive may lack writes committed before log index {archive['gap']}: take a backup, because "
             "point-in-time recovery is incomplete until the next one."
         )
+    else:
+        yield from (Finding(f"In the backup storage, {fault}.") for fault in archive.get("faults") or ())
 
 
 def _of_storage(archive: ArchiveStatus, leader: str | None) -> Iterator[Finding]:

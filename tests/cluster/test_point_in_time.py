@@ -18,16 +18,19 @@ from django_raftsqlite.core.exceptions import WriteAborted
 from django_raftsqlite.core.node.api import ArchiveConfig
 from django_raftsqlite.core.node.log import archive
 from django_raftsqlite.core.node.registry import close_node
-from django_raftsqlite.ops.backups.archived_log import Log, UnreachableTarget, prune_archive
+from django_raftsqlite.ops.backups.catalogue import read_catalogue
 from django_raftsqlite.ops.backups.drill import Drill
 from django_raftsqlite.ops.backups.keeping import find_backups
 from django_raftsqlite.ops.backups.manifest import SUFFIX, Manifest
 from django_raftsqlite.ops.backups.ownership import Owner, owner_of
 from django_raftsqlite.ops.backups.places import Folder
-from django_raftsqlite.ops.backups.point_in_time import Kept, Reached, Target, replay
+from django_raftsqlite.ops.backups.planner import Target, UnreachableTarget
+from django_raftsqlite.ops.backups.point_in_time import Kept, Reached, replay
+from django_raftsqlite.ops.backups.pruning import Pruning
 from django_raftsqlite.ops.backups.restoring import RestoreFailed, fetch_backup, from_fetched
 from django_raftsqlite.ops.backups.taking import take_backup
 from tests.support import poison
+from tests.support.backups import ArchivedLog
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 from tests.support.seeds import choose_seed
 from tests.support.shortages import fails_once
@@ -154,7 +157,7 @@ def test_twenty_moments_of_a_history_under_leader_changes(
     last = archived(trio)
     base = find_backups(place)[0].manifest
     assert base is not None
-    log = Log(place, base.archive or "", [])
+    log = ArchivedLog(place, base.archive or "")
     indexes = [index for index, _, _ in log.entries(base.index)]
     assert indexes == list(range(base.index, indexes[-1] + 1)) and indexes[-1] >= last
     known = [index for index in history if index >= base.index]
@@ -233,20 +236,24 @@ def test_a_deleted_row_is_back_on_all_nodes_with_equal_digests(trio: InProcessNo
     close_node(trio.configs[0].name)
 
 
+def prune_archive(place: Folder, owner: Owner) -> int:
+    return Pruning(place, read_catalogue(place, place), owner).remove_segments()
+
+
 def test_segments_from_before_the_oldest_backup_can_go(trio: InProcessNodes, place: Folder, tmp_path: Path) -> None:
     """And nothing that a backup leads on from."""
-    assert prune_archive([], place, Owner("default")) == 0
+    assert prune_archive(place, Owner("default")) == 0
     for number in range(3):
         write(trio.nodes[0], "INSERT INTO t (x) VALUES (?)", number)
         archived(trio)
     manifest = back_up(trio, 0, place)
     write(trio.nodes[0], "INSERT INTO t (x) VALUES (3)")
     index = archived(trio)
-    log = Log(place, manifest.archive, [])
+    log = ArchivedLog(place, manifest.archive)
     before = log.segments()
     owner = owner_of(trio.configs[0], "default")
-    assert prune_archive(manifests(place), place, Owner("default")) == 0, "another's"
-    assert prune_archive(manifests(place), place, owner) == sum(name.last < manifest.index for name in before) > 0
+    assert prune_archive(place, Owner("default")) == 0, "another's"
+    assert prune_archive(place, owner) == sum(name.last < manifest.index for name in before) > 0
     assert next(log.entries(manifest.index))[0] == manifest.index
     assert state_at(trio, place, Target(index), tmp_path / "then").index == index
 
@@ -274,7 +281,7 @@ def test_what_the_archive_lacks_is_told(trio: InProcessNodes, place: Folder, tmp
         state_at(trio, place, Target(1), tmp_path / "then")
     with pytest.raises(UnreachableTarget, match="no backup from before 2000"):
         state_at(trio, place, Target(time=datetime(2000, 1, 1, tzinfo=UTC)), tmp_path / "then")
-    log = Log(place, manifest.archive, [])
+    log = ArchivedLog(place, manifest.archive)
     needed = [name for name in log.segments() if name.last > manifest.index]
     assert len(needed) >= 2
     path = tmp_path / "kept" / needed[0].path(bytes.fromhex(manifest.archive))
@@ -298,21 +305,11 @@ def test_a_backup_that_the_entries_do_not_lead_to_is_found(
     second = back_up(trio, 0, place)
     forged = replace(second, digest="00" * 32)
     (tmp_path / "kept" / f"{second.file}.json").write_bytes(forged.encode())
-    first = find_backups(place)[0].manifest
-    assert first is not None
     write(trio.nodes[0], "INSERT INTO t (x) VALUES (2)")
     archived(trio)
-    from django_raftsqlite.ops.backups import point_in_time
-
-    log = Log(place, second.archive or "", manifests(place))
-    path = tmp_path / "then"
-    from django_raftsqlite.ops.backups.keeping import fetch
-
-    fetch(place, first, path)
+    (tmp_path / "kept" / second.file).write_bytes(b"damaged")  # so that the way leads through its index
     with pytest.raises(UnreachableTarget, match=f"differs from log index {second.index} on"):
-        point_in_time._apply(
-            trio.configs[0], log, first, second.index, path, aborts={}, warn=None, observe=lambda _: None
-        )
+        state_at(trio, place, Target(second.index), tmp_path / "then")
 
 
 def test_a_storage_that_is_down_stops_nobody_and_the_log_waits_for_it(tmp_path: Path, place: Folder) -> None:
@@ -337,7 +334,7 @@ def test_a_storage_that_is_down_stops_nobody_and_the_log_waits_for_it(tmp_path: 
         assert node.status()["log"]["first_index"] <= told["begun"]
         down[0] = False
         index = archived(nodes)
-        log = Log(place, node.status()["archive"]["name"], [])
+        log = ArchivedLog(place, node.status()["archive"]["name"])
         assert [entry[0] for entry in log.entries(told["begun"])][-1] >= index
         eventually(lambda: node.status()["log"]["first_index"] > 100, "the log is cut")
         assert node.status()["archive"]["problem"] is None
@@ -389,7 +386,7 @@ def test_a_leader_that_has_just_taken_a_copy_archives_what_others_have(tmp_path:
         last = archived(nodes)
         told = nodes.nodes[copier].status()["archive"]
         assert (nodes.leader(), told["gap"]) == (copier, None)
-        log = Log(place, told["name"], [])
+        log = ArchivedLog(place, told["name"])
         indexes = [index for index, _, _ in log.entries(told["begun"])]
         assert indexes == list(range(told["begun"], indexes[-1] + 1)) and indexes[-1] >= last
 
@@ -416,7 +413,7 @@ def test_a_restore_leaves_out_an_aborted_write(trio, place, tmp_path, monkeypatc
         end = archived(trio)
     status, path = trio.nodes[0].status(), tmp_path / "moment"
     aborted = status["aborted"]["index"]
-    log = Log(place, status["archive"]["name"])
+    log = ArchivedLog(place, status["archive"]["name"])
     (decision,) = log.aborts(0)[aborted]
     assert any(name.first <= aborted and decision <= name.last for name in log.segments()) != early
     state_at(trio, place, Target(index=aborted), path)

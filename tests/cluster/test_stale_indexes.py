@@ -16,7 +16,8 @@ from django_raftsqlite.core.sqlite.file.copying import Layout
 from django_raftsqlite.core.sqlite.replay import indexes
 from django_raftsqlite.core.sqlite.replay.restoring import UnfitFile, prepare
 from django_raftsqlite.ops.backups.places import Folder
-from django_raftsqlite.ops.backups.point_in_time import NEWEST, Kept, replay
+from django_raftsqlite.ops.backups.planner import NEWEST
+from django_raftsqlite.ops.backups.point_in_time import Kept, replay
 from django_raftsqlite.ops.backups.taking import BackupFailed, take_backup
 from tests.support.nodes import InProcessNodes, cluster, eventually, read, write
 

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.ops.backups.archived_log import Log
 from django_raftsqlite.ops.backups.keeping import fetch, find_backups
 from django_raftsqlite.ops.backups.places import Folder
+from tests.support.backups import ArchivedLog
 from tests.support.printing import Printing
 
 from .chaos import Chaos
@@ -116,7 +116,7 @@ def test_the_archive_has_every_entry_whichever_leader_is_killed_in_its_upload(
         return told if told and told["index"] is not None and told["index"] >= state["applied_index"] else None
 
     told = wait_until("all is archived", archived)
-    log = Log(Folder(kept / "raftsqlite" / "default"), told["name"], [])
+    log = ArchivedLog(Folder(kept / "raftsqlite" / "default"), told["name"])
     indexes = [index for index, _, _ in log.entries(begun)]
     assert indexes == list(range(begun, indexes[-1] + 1))
     assert indexes[-1] >= state["applied_index"]

@@ -12,7 +12,7 @@ import apsw
 
 from django_raftsqlite.core.node.log.archive_segments import BadSegment, SegmentName, decode_segment, parse_name
 from django_raftsqlite.core.sqlite.replay.machine import StateMachine
-from django_raftsqlite.ops.backups.archived_log import Log
+from tests.support.backups import ArchivedLog
 
 from .checks import hash_payload
 from .world import Process, Violation
@@ -203,7 +203,7 @@ class Storage:
         place: Any = self
         machine = StateMachine(path, (), mode=0o600, durable=False)
         with closing(machine):
-            log = Log(place, archive.hex(), ())
+            log = ArchivedLog(place, archive.hex())
             aborts = log.aborts(base.index + 1)
             for index, term, payload in log.entries(base.index + 1):
                 if index > target:

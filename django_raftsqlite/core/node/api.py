@@ -25,7 +25,7 @@ from .admission import AdmissionControl
 from .events import Observer
 from .messages.locks import ANY_TABLE, Access, LockAnswer, LockCall, Owner, Renewed
 from .requests import Request
-from .status_types import NodeStatus
+from .status_types import BackupStatus, NodeStatus
 from .watcher import WriteLockWatcher
 
 if TYPE_CHECKING:
@@ -72,20 +72,35 @@ class ArchiveStore(Protocol):
         """Return a description of the store for messages."""
 
 
+class Survey(NamedTuple):
+    """What a storage holds for a database. ``unopened`` describes the files whose key is missing, by their names.
+
+    The other fields are as in :class:`~.status_types.ArchiveStatus`.
+    """
+
+    restorable: list[tuple[int, int]]
+    faults: list[str]
+    unopened: dict[str, str]
+
+
 @dataclass(frozen=True, slots=True)
 class ArchiveConfig:
     """The settings of the archive, a copy of the Raft log that is kept outside the cluster.
 
     ``open`` returns the store. Committed entries are uploaded every ``interval`` seconds. While uploads fail, the
-    node keeps up to ``hold`` bytes of the log beyond the usual limit. ``unopened`` finds files whose key is missing.
-    ``back_up`` takes the backup that is due after a switch to another SQLite at a log index.
+    node keeps up to ``hold`` bytes of the log beyond the usual limit. ``survey`` judges the store, given the members'
+    last backup and the status's ``edits``. ``back_up`` takes the backup that is due after a switch to another
+    SQLite at a log index. ``require_mounted`` raises if the store has lost its disk.
     """
 
     open: Callable[[], ArchiveStore]
     interval: float
     hold: int
-    unopened: Callable[[NodeConfig], list[str]] = field(default=lambda _: [], compare=False)
+    survey: Callable[[NodeConfig, BackupStatus | None, Sequence[int]], Survey] = field(
+        default=lambda *_: Survey([], [], {}), compare=False
+    )
     back_up: Callable[[NodeConfig, int], object] | None = field(default=None, compare=False)
+    require_mounted: Callable[[NodeConfig, ArchiveStore], None] = field(default=lambda *_: None, compare=False)
 
 
 class Named(NamedTuple):

@@ -292,7 +292,8 @@ class HostedNode(Calls):
                 leader=leader,
                 name=name,
                 key=config.backup_key,
-                unopened=partial(config.archive.unopened, config),
+                survey=partial(config.archive.survey, config),
+                require_mounted=partial(config.archive.require_mounted, config),
             )
         )
         self._maintenance = Maintenance(

@@ -182,6 +182,8 @@ class ArchiveStatus(TypedDict):
     archive. A drill is a trial restore; ``drills`` has the Unix time of the last one that "passed", "failed" or was
     "skipped". ``keys`` has each member's public backup keys, of which the first encrypts, or the error of their file.
     ``unopened`` describes the kept files that a member's keys cannot open; for other members, only the first.
+    ``restorable`` has the ranges of log indexes that the files in this machine's storage lead to, and ``faults`` says
+    what is wrong there. ``edits`` has the index after each change that another program may have made.
     """
 
     name: str | None
@@ -197,6 +199,9 @@ class ArchiveStatus(TypedDict):
     drills: dict[str, float]
     keys: dict[str, list[str] | str]
     unopened: dict[str, list[str]]
+    restorable: list[tuple[int, int]]
+    faults: list[str]
+    edits: list[int]
 
 
 class CertificateStatus(TypedDict):

@@ -18,8 +18,8 @@ from .config import RaftConfig, RaftView
 from .delivery import Delivery, Listener
 from .engine.consensus import payload_of
 from .engine.filter import ProtocolViolation
-from .member.admission import CLUSTER, REPLACES, UNLOGGED
-from .member.bootstrap import check_decision, note_unlogged, record_settings
+from .member.admission import CLUSTER, REPLACES
+from .member.bootstrap import check_decision, edits_of, note_unlogged, record_settings
 from .member.installation import REPLACED
 from .member.leases import ReadLease
 from .member.replica import Replica
@@ -448,10 +448,9 @@ class RaftDriver:
         return self._replica is not None and self._failed is None and self._replica.membership.must_truncate
 
     @property
-    def logged_from(self) -> int:
-        """The log index after the last one that :func:`note_unlogged` has recorded, or 0."""
-        noted = self._log is not None and self._log.get_meta(UNLOGGED)
-        return int(noted) + 2 if noted else 0
+    def edits(self) -> tuple[int, ...]:
+        """The log index after each of the last changes that :meth:`note_unlogged` has recorded."""
+        return () if self._log is None else edits_of(self._log)
 
     def note_unlogged(self, index: int) -> None:
         """Record changes that never passed through the log; see :func:`~.member.bootstrap.note_unlogged`."""

@@ -18,11 +18,12 @@ from ...cache.restores import caches_to_empty, empty_caches
 from ...core.common.encryption import UnusableKey
 from ...core.common.progress import Progress
 from ...core.exceptions import Error
-from ...ops.backups.archived_log import prune_archive
-from ...ops.backups.keeping import NoBackup, find_backups, prune
+from ...ops.backups.catalogue import read_catalogue
+from ...ops.backups.keeping import NoBackup, find_backups
 from ...ops.backups.manifest import Manifest
 from ...ops.backups.ownership import Owner, OwnerDescription, owner_of
 from ...ops.backups.places import Folder, Place, PlaceError, storage_place
+from ...ops.backups.pruning import Pruning
 from ...ops.backups.restoring import TIMEOUT_SECONDS, Ready, RestoreFailed, is_empty
 from ...ops.backups.taking import BackupFailed
 from ...ops.backups.times import parse_recovery_target
@@ -115,18 +116,19 @@ def destination(context: Context) -> tuple[Place, str | None]:
 
 def remove_old(context: Context, place: Place, keep: int, taken: Manifest) -> None:
     """Remove all but the newest ``keep`` backups of the kind just ``taken``, and the log that no backup needs."""
-    found = find_backups(place)
-    owner = owner_for(context)
-    removed = prune(place, found, owner, keep, schedule=taken.schedule, taken=taken)
-    gone = [each.manifest for each in found if each.manifest is not None and each.name in removed]
-    for name in removed:
-        context.inform(f"removed {name}")
-    left = [each.manifest for each in found if each.manifest is not None and each.name not in removed]
-    _report_foreign_backups(context, place, left, owner)
     archive = context.config.archive
     has_archive = archive is not None and str(archive.open()) == str(place)
-    if has_archive and (segments := prune_archive(left, place, owner, context.config.backup_key, gone)):
+    catalogue = read_catalogue(place, place if has_archive else None, find_backups(place))
+    owner = owner_for(context)
+    pruning = Pruning(place, catalogue, owner, context.config.backup_key)
+    removed = pruning.remove_backups(keep, schedule=taken.schedule, taken=taken)
+    for name in removed:
+        context.inform(f"removed {name}")
+    _report_foreign_backups(context, place, [each for each in catalogue.manifests if each.file not in removed], owner)
+    if has_archive and (segments := pruning.remove_segments(removed)):
         context.inform(f"removed {segments} segments of the log from before the oldest backup")
+    for line in pruning.spared:
+        context.inform(line)
 
 
 def _report_foreign_backups(context: Context, place: Place, left: Sequence[Manifest], owner: Owner) -> None:

@@ -16,6 +16,7 @@ from ...locks import lock
 from ...ops.backups.drill import Drill, Passed
 from ...ops.backups.keeping import STAMP, find_backups
 from ...ops.backups.places import Place
+from ...ops.backups.taking import hosted_edits
 from ..context import Context
 from .backups import backup_errors, owner_for, progress_for
 from .nightly import LOCK_WAIT_SECONDS, archived_aliases
@@ -114,7 +115,8 @@ def _drill(context: Context, max_age: timedelta) -> Passed:
     if name is not None:
         raise CommandError(f"a drill takes a directory of backups or --storage, and {name} is not a directory")
     archive = archive_beside(context, place)
-    drill = Drill(context.config, owner_for(context), place, archive, progress_for(context), key_for(context))
+    edits = hosted_edits(context.config)
+    drill = Drill(context.config, owner_for(context), place, archive, progress_for(context), key_for(context), edits)
     return drill.run(max_age)
 
 

@@ -18,8 +18,9 @@ from ...core.sqlite.determinism.connections import open_for_inspection
 from ...core.sqlite.replay.restoring import keep_counters, read_counters
 from ...ops.backups.manifest import Manifest
 from ...ops.backups.ownership import record_source
-from ...ops.backups.point_in_time import NEWEST, Target, written
+from ...ops.backups.planner import NEWEST, Target
 from ...ops.backups.restoring import Ready, RestoreFailed, catch_up, from_fetched, restore_errors
+from ...ops.backups.times import written
 from ...storage import GroupStorage
 from ...storage.database import check_alias
 from ...storage.history import group_storages

@@ -17,14 +17,29 @@ from django.db import DEFAULT_DB_ALIAS
 from ...core.common.encryption import UnusableKey
 from ...core.common.properties import cached_property
 from ...core.common.wording import seconds
+from ...core.node.log.archive_segments import ROOT
 from ...core.node.registry import hosted_status, open_node
-from ...ops.backups.archived_log import End, UnreachableTarget, upload_seconds
-from ...ops.backups.keeping import DamagedBackup, Found, choose, find_backups, is_begun_before
+from ...core.node.status_types import NodeStatus
+from ...ops.backups.archived_log import End, upload_seconds
+from ...ops.backups.keeping import (
+    DamagedBackup,
+    Fault,
+    Found,
+    choose,
+    doubtful_files,
+    find_backups,
+    index_in_name,
+    is_begun_before,
+    is_named_by,
+)
 from ...ops.backups.manifest import Manifest
-from ...ops.backups.ownership import Owner, OwnerDescription
-from ...ops.backups.places import Place
-from ...ops.backups.point_in_time import NEWEST, Kept, Target, replay, time_of, written
+from ...ops.backups.ownership import Owner, OwnerDescription, last_of
+from ...ops.backups.places import Place, PlaceError
+from ...ops.backups.planner import NEWEST, Target, UnreachableTarget
+from ...ops.backups.point_in_time import Kept, replay
 from ...ops.backups.restoring import TIMEOUT_SECONDS, fetch_backup
+from ...ops.backups.taking import edits_in
+from ...ops.backups.times import time_of, written
 from ..context import Context
 from .backups import owner_for, progress_for
 from .scope import archive_beside, key_for, source
@@ -62,9 +77,14 @@ class States:
         """List the backups. For a file, a developer's own database must not hide those of production."""
         place, name = source(cluster)
         states = cls(cluster, place, name, find_backups(place), owner_for(cluster), for_file)
-        if for_file and not states.owner.restorable(states.manifests):
+        if for_file and not states.owner.restorable(states.manifests) and not states.has_used_place():
             return replace(states, owner=Owner(cluster.alias))
         return states
+
+    def has_used_place(self) -> bool:
+        """Return whether the place has a file of the cluster's own, usable or not. Raises PlaceError."""
+        is_archived = self.owner.archive in self.place.folders(ROOT)
+        return is_archived or any(is_named_by(each.name, self.owner) for each in self.found)
 
     @cached_property
     def manifests(self) -> list[Manifest]:
@@ -90,7 +110,17 @@ class States:
         """The backups that count, oldest first. A backup that is named may be of any database."""
         if self.name is not None:
             return [choose(self.found, self.place, self.owner, self.name)]
-        return self.picked or self.owner.restorable(self.manifests)
+        if self.picked:
+            return self.picked
+        counted = self.owner.restorable(self.manifests)
+        # If the database knows none of them, a manifest that cannot be read may be the only one of the right site.
+        is_guess = not any(self.is_own(each) or self.owner.is_source(each) for each in counted)
+        return [] if is_guess and any(each.fault is Fault.UNREADABLE for each in self.doubtful) else counted
+
+    @cached_property
+    def doubtful(self) -> list[Found]:
+        """The files that may be further backups of the database, but cannot be used."""
+        return [] if self.name is not None else doubtful_files(self.found, self.owner)
 
     @property
     def is_backed_up(self) -> bool:
@@ -104,6 +134,9 @@ class States:
 
     def newest(self) -> Manifest:
         """Return the newest backup that counts. Raises CommandError or NoBackup if there is none."""
+        if not self.backups and not self.alike and self.doubtful:
+            broken = self.doubtful[-1]
+            raise CommandError(f"{broken.name} in {self.place} is not a backup: {broken.problem}")
         if not self.backups and self.alike:
             raise CommandError(
                 f"it is not clear which backups in {self.place} belong to {self.cluster.alias}: name the one that "
@@ -116,7 +149,8 @@ class States:
         origins: dict[str, list[Manifest]] = {}
         for each in self.alike if manifests is None else manifests:
             origins.setdefault(each.origin, []).append(each)
-        return "".join(
+        unknown = self.doubtful if manifests is None else ()
+        return "".join(f"\n  {each.name} may be another's: {each.problem}" for each in unknown) + "".join(
             f"\n  --from {origin[:ID_LENGTH]}  {len(taken)} backups since {taken[0].time}; the newest is "
             f"{taken[-1].file}, taken on {taken[-1].node}"
             for origin, taken in origins.items()
@@ -133,6 +167,7 @@ class States:
         newest = self.newest()
         kept = None if target is None or (target == NEWEST and newest.archive is None) else self._kept()
         if target is None or (target == NEWEST and kept is None):
+            self._refuse_if_superseded(newest)
             self._report_newer_backups(newest)
             return partial(self._fetch_backup, newest)
         if listed := [each for each in self.backups if each.moment == target.time]:
@@ -142,7 +177,10 @@ class States:
                 f'point-in-time recovery needs an archive, but {self.place} has no directory "log", and '
                 'OPTIONS["archive"] is not set'
             )
-        current = self._wait_for_archive(kept, target)
+        status = self._status(kept)
+        current = self._wait_for_archive(kept, target, status)
+        if self.name is None:  # whoever names the backup has accepted what the archive lacks
+            kept = replace(kept, edits=edits_in(status))
         return lambda path: self._replay(kept, target, path, current=current)
 
     def tell_of_later(self, state: State) -> None:
@@ -155,13 +193,13 @@ class States:
                 "Warning: the storage also has other writes since this backup, by a copy of this database or from "
                 "before it was reset to a disk image. To restore those, run this command on an empty database."
             )
-        if kept.current not in {None, *(kept.last_of(each.archive or "") for each in self.manifests)}:
+        if kept.current not in {None, *(last_of(each.archive or "", kept.left) for each in self.manifests)}:
             self.cluster.warn(
                 f"Warning: this state lacks all writes since {self.cluster.alias} was rebuilt, recovered or edited. "
                 "They can be restored only after a new backup."
             )
         try:
-            end = kept.log_of(state.base.archive).end()
+            end = kept.tail(state.base.archive).end()
         except UnusableKey as error:
             self.cluster.warn(f"Warning: the archive may have later writes than this state: {error}.")
             return
@@ -181,8 +219,8 @@ class States:
         newest = self.newest()
         if kept is None or newest.archive is None:
             raise UnreachableTarget("there is no archive")
-        self._wait_for_archive(kept, NEWEST)
-        if newest == state.base and kept.log_of(newest.archive).end().last <= state.index:
+        self._wait_for_archive(kept, NEWEST, self._status(kept))
+        if newest == state.base and kept.tail(newest.archive).end().last <= state.index:
             return state.moment
         self.cluster.inform("reading the rest of the archive, for the ids that were given out later")
         run = partial(replay, self.cluster.config, target=NEWEST, warn=lambda _: None, observe=observe)
@@ -202,21 +240,33 @@ class States:
         live = any(map(self.is_own, self.backups)) or not (named or owner.empty)
         current = owner.archive if live and self.cluster.config.archive is not None else None
         return Kept(
-            self.place, self.backups, archive, owner.left, current, owner.without_aborts, key_for(self.cluster)
+            self.place,
+            self.backups,
+            archive,
+            owner.left,
+            current,
+            owner.without_aborts,
+            key_for(self.cluster),
+            files=self.found,
+            doubtful=self.doubtful,
+            database=owner.database,
         )
 
-    def _wait_for_archive(self, kept: Kept, target: Target) -> bool:
+    def _status(self, kept: Kept) -> NodeStatus | None:
+        """Return the status of the node that writes the current archive, if one runs. A file starts no node."""
+        if kept.current is None:
+            return None
+        return hosted_status(self.cluster.config) if self.for_file else open_node(self.cluster.config).status()
+
+    def _wait_for_archive(self, kept: Kept, target: Target, status: NodeStatus | None) -> bool:
         """Wait for the entries up to the target that a running node has and the archive lacks. Raises CommandError.
 
         Return whether a running node has confirmed that the archive lacks none.
         """
         config = self.cluster.config
-        if kept.current is None:
+        if kept.current is None or status is None:
             return False
-        status = hosted_status(config) if self.for_file else open_node(config).status()  # a file starts no node
-        if status is None:
-            return False
-        log = kept.log_of(kept.current)
+        log = kept.tail(kept.current)
         wanted = status["commit_index"]
 
         def enough(end: End) -> bool:
@@ -244,21 +294,21 @@ class States:
     def _fetch_backup(self, manifest: Manifest, path: Path) -> State:
         try:
             fetch_backup(self.place, manifest, progress_for(self.cluster), path, key_for(self.cluster))
-        except DamagedBackup as error:
-            return self._replace_damaged(error, path)
+        except (DamagedBackup, PlaceError) as error:
+            return self._replace(manifest, error, path)
         what = f"{manifest.file}, taken {manifest.time} at log index {manifest.index}"
         return State(manifest, manifest.index, manifest.moment, what)
 
-    def _replace_damaged(self, error: DamagedBackup, path: Path) -> State:
-        """Rebuild a damaged backup's state from an earlier backup and the archive. Raises UnreachableTarget."""
-        damaged = error.manifest
+    def _replace(self, damaged: Manifest, error: Exception, path: Path) -> State:
+        """Rebuild an unusable backup's state from an earlier backup and the archive. Raises UnreachableTarget."""
         earlier = self.backups[: self.backups.index(damaged)]
         if not earlier:
             raise error
         if (kept := self._kept()) and damaged.archive is not None and earlier[-1].archive == damaged.archive:
             self.cluster.warn(f"Warning: {error}. Going on from {earlier[-1].file}.")
             with suppress(UnreachableTarget):
-                return self._replay(replace(kept, backups=earlier), Target(damaged.index), path, current=True)
+                kept = replace(kept, backups=earlier, database=damaged.database, edits=damaged.edits)
+                return self._replay(kept, Target(damaged.index), path, current=True)
         raise UnreachableTarget(
             f"{error}, and no archive leads to its state. To accept the loss of the writes since {earlier[-1].time}, "
             f"name the backup {earlier[-1].file}"
@@ -282,6 +332,16 @@ class States:
 
     def _warn(self, problem: str) -> None:
         self.cluster.warn(f"Warning: {problem}. The file is written anyway: check its content.")
+
+    def _refuse_if_superseded(self, chosen: Manifest) -> None:
+        """Raise CommandError if a finished backup that cannot be used may be newer than the chosen one."""
+        for each in self.doubtful:
+            has_later_index = is_named_by(each.name, self.owner) and (index_in_name(each.name) or 0) > chosen.index
+            if has_later_index or not is_begun_before(each.name, chosen.moment):
+                raise CommandError(
+                    f"nothing was changed: {each.name} may be newer than {chosen.file}, but {each.problem}. Choose a "
+                    f"time with --to, or accept the loss of the writes since {chosen.time}: name that earlier backup"
+                )
 
     def _report_newer_backups(self, chosen: Manifest) -> None:
         for each in self.found if self.name is None else ():

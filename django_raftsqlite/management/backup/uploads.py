@@ -11,7 +11,7 @@ from django.db import DEFAULT_DB_ALIAS, DatabaseError
 
 from ...backend.configuration.following import followed_by
 from ...core.common.wording import seconds
-from ...ops.backups.point_in_time import written
+from ...ops.backups.times import written
 from ...storage import GroupStorage
 from ...storage.history import History, group_storages, names_in_rows
 from ...storage.store import TABLES

@@ -11,14 +11,18 @@ from django.core.management.base import CommandError
 
 from ...core.common.encryption import FIND_KEY
 from ...core.node.registry import open_node
-from ...ops.backups.archived_log import plain_segments, unopened
-from ...ops.backups.keeping import Found, adopt, find_backups
+from ...ops.backups.catalogue import Catalogue, read_catalogue
+from ...ops.backups.keeping import Found, adopt
+from ...ops.backups.missing_keys import find_locked, plain_segments
+from ...ops.backups.ownership import Owner
 from ...ops.backups.places import Place
+from ...ops.backups.survey import survey
+from ...ops.backups.taking import hosted_edits
 from ..arguments import ARCHIVED, Verbs, add_database, add_format
 from ..backup.backups import add_storage, backup_errors, owner_for
 from ..backup.scope import covered, for_each, names_place, source, tell_left_out
 from ..context import Context
-from ..text import table
+from ..text import restorable, table
 
 
 def add(verbs: Verbs) -> None:
@@ -60,8 +64,9 @@ def _described(context: Context) -> list[dict[str, Any]]:
     """Describe each file. A series of segments is listed only if its key is missing, under its first one's name."""
     place = _place(context)
     owner = owner_for(context)
-    found = find_backups(place)
-    lost = unopened(place, context.config.backup_key, owner)
+    catalogue = read_catalogue(place, place)
+    found = list(catalogue.files)
+    lost = {each.name: each.text for each in find_locked(catalogue, place, context.config.backup_key, owner)}
     found += [Found(name, None) for name in sorted(lost.keys() - {each.name for each in found})]
     return [
         {
@@ -78,7 +83,8 @@ def _described(context: Context) -> list[dict[str, Any]]:
 @backup_errors()
 def _list(context: Context) -> None:
     place = _place(context)
-    found = find_backups(place)
+    catalogue = read_catalogue(place, place)
+    found = catalogue.files
     owner = owner_for(context)
     if not names_place(context):
         context.write(f"{context.alias}, in {place}:")
@@ -98,9 +104,18 @@ def _list(context: Context) -> None:
             context.write(f"{each.name} is not a backup: {each.problem}")
         elif context.config.backup_key and each.manifest.key is None:
             context.write(f"{each.name} is not encrypted")
-    for text in plain_segments(place) if context.config.backup_key else ():
+    _tell_of_archive(context, catalogue, place, owner)
+
+
+def _tell_of_archive(context: Context, catalogue: Catalogue, place: Place, owner: Owner) -> None:
+    """Say which states can be restored, and which files are plain or cannot be opened."""
+    key = context.config.backup_key
+    found = survey(catalogue, place, owner, key, edits=hosted_edits(context.config))
+    if found.restorable:
+        context.write(f"These states can be restored: {restorable(found.restorable)}.")
+    for text in plain_segments(catalogue, place) if key else ():
         context.write(text)
-    if lost := unopened(place, context.config.backup_key, owner).values():
+    if lost := found.unopened.values():
         context.write("\n  ".join(["This machine's keys cannot open these files:", *lost]) + f"\n{FIND_KEY}")
 
 

@@ -16,7 +16,7 @@ from ...backend.postgresql.plain_sqlite import SCHEMA, Obstacles, reindex, try_s
 from ...core.sqlite.determinism.connections import open_for_inspection
 from ...core.sqlite.replay.indexes import computed_indexes
 from ...ops.backups.exporting import check_target, export, latest_migrations
-from ...ops.backups.point_in_time import NEWEST, Target
+from ...ops.backups.planner import NEWEST, Target
 from ...ops.backups.restoring import restore_errors
 from ..arguments import ARCHIVED, Verbs, add_database
 from ..backup.backups import add_replacing, add_storage, backup_errors, moment, named_path, progress_for

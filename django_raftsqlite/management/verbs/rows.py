@@ -25,10 +25,11 @@ from ...core.sqlite.tables import LAST_LOAD, load_number
 from ...ops.backups.exporting import export
 from ...ops.backups.lost_rows import LostRows
 from ...ops.backups.migrations import migrations_between
-from ...ops.backups.point_in_time import Target, written
+from ...ops.backups.planner import Target
 from ...ops.backups.restoring import catch_up
 from ...ops.backups.rows import PAST, Past, Row, opened
 from ...ops.backups.taking import scratch_folder
+from ...ops.backups.times import written
 from ...storage import GroupStorage
 from ...storage.history import History, file_fields
 from ...storage.store import clean_name

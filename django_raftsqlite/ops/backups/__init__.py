@@ -1,6 +1,8 @@
 """Taking, storing and restoring backups, bringing single rows back, and copying rows between databases.
 
-docs/design/storage.md has the design. These rules span several modules:
+docs/design/storage.md has the design. ``catalogue`` records what a storage holds, and ``planner`` says what restores
+a moment. ``point_in_time`` carries that out, ``pruning`` keeps what it needs, ``drill`` tries it, and ``survey``
+reports it to the status. These rules span several modules:
 
 - A backup and a restore both run ``check_restorable``. A backup is read back before its manifest is written, and a
   restore checks the SHA-256. ``--keep`` leaves an archive without any backup alone.

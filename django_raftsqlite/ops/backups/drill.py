@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tempfile
+from collections.abc import Sequence
 from contextlib import AbstractContextManager, closing
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -18,13 +19,16 @@ from ...core.node.api import NodeConfig
 from ...core.node.log.archive_watch import read_drills
 from ...core.sqlite.determinism.connections import open_for_inspection
 from ...core.sqlite.tables import State, load_state
-from .archived_log import Log, unopened, upload_seconds
+from .archived_log import Tail, upload_seconds
+from .catalogue import read_catalogue
 from .exporting import export
-from .keeping import choose, find_backups
-from .manifest import SUFFIX, Manifest
-from .ownership import Owner, OwnerDescription
+from .keeping import choose, doubtful_files, find_backups
+from .manifest import Manifest
+from .missing_keys import find_locked
+from .ownership import Owner, OwnerDescription, last_of
 from .places import Place
-from .point_in_time import Kept, Reached, Target, replay
+from .planner import Target
+from .point_in_time import Kept, Reached, replay
 from .restoring import RestoreFailed, fetch_backup, restore_errors
 from .taking import scratch_folder
 
@@ -40,7 +44,10 @@ class Passed:
 
 @dataclass(frozen=True, slots=True)
 class Drill:
-    """A drill of the ``owner``'s backups in ``place``, and of the ``archive`` if there is one. It opens no node."""
+    """A drill of the ``owner``'s backups in ``place``, and of the ``archive`` if there is one. It opens no node.
+
+    ``edits`` is as for :class:`~.planner.History`.
+    """
 
     config: NodeConfig
     owner: Owner
@@ -48,18 +55,17 @@ class Drill:
     archive: Place | None
     progress: Progress = SILENT
     key: KeyFile = NO_KEY
+    edits: Sequence[int] = ()
 
     def run(self, max_age: timedelta) -> Passed:
         """Restore the newest state, and replay the archive between the two newest backups. Raises RestoreFailed."""
         with restore_errors(), self._scratch() as folder:
             self._check_key()
-            names = set(self.place.names())
             found = find_backups(self.place)
+            if broken := doubtful_files(found, self.owner):
+                raise RestoreFailed(f"{broken[0].name} in {self.place} cannot be restored: {broken[0].problem}")
             newest = choose(found, self.place, self.owner, None)
             self._check_age(newest, max_age)
-            for each in found:
-                if each.manifest is None and each.name + SUFFIX in names:  # the manifest is written last
-                    raise RestoreFailed(f"{each.name} in {self.place} cannot be restored: {each.problem}")
             get = partial(fetch_backup, self.place, newest, self.progress, key=self.key)
             if self.archive is None:
                 began = monotonic()
@@ -67,7 +73,7 @@ class Drill:
                 return Passed(newest, None, monotonic() - began)
             name, held = self._present(newest)
             wanted = max(newest.index, 0 if held is None else held.applied_index)
-            log = Log(self.archive, name, key=self.key)
+            log = Tail(self.archive, name, key=self.key)
             end = log.wait(lambda end: end.last >= wanted, upload_seconds(self.config.archive)).last
             previous = self._previous(newest, [each.manifest for each in found if each.manifest is not None])
             if previous is not None and end >= newest.index:
@@ -94,7 +100,8 @@ class Drill:
     def _check_key(self) -> None:
         """Raise RestoreFailed unless the key opens all kept files."""
         for place in {str(each): each for each in (self.place, self.archive) if each}.values():
-            if lost := unopened(place, self.key.loaded(), self.owner, samples=2**63).values():
+            locked = find_locked(read_catalogue(place, place), place, self.key.loaded(), self.owner, samples=2**63)
+            if lost := [each.text for each in locked]:
                 raise RestoreFailed(f"some files in {place} cannot be opened: {'; '.join(lost)}. {FIND_KEY}")
 
     def _check_age(self, newest: Manifest, max_age: timedelta) -> None:
@@ -107,10 +114,8 @@ class Drill:
 
     def _present(self, newest: Manifest) -> tuple[str, State | None]:
         """Return the archive in which the backup's log ends, and the state of its database if that is here."""
-        name = newest.archive
         owner = self.owner
-        while name is not None and name in owner.left:
-            name = owner.left[name].next
+        name = None if newest.archive is None else last_of(newest.archive, owner.left)
         here = owner.whose(newest) is OwnerDescription.OWN or name == owner.archive
         if name is None or (here and name != owner.archive):
             raise RestoreFailed(
@@ -120,10 +125,10 @@ class Drill:
         return name, _state_of(self.config.name) if here else None
 
     def _previous(self, newest: Manifest, manifests: list[Manifest]) -> Manifest | None:
-        """Return the owner's last backup before the newest one, in the same archive."""
+        """Return the owner's last backup before the newest one, if the archive leads from there."""
         own = self.owner.restorable(manifests)
         earlier = [each for each in own if each.archive == newest.archive and each.index < newest.index]
-        return earlier[-1] if earlier else None
+        return earlier[-1] if earlier and earlier[-1].index >= max(newest.edits, default=0) else None
 
     def _compare(self, earlier: Manifest, newest: Manifest, folder: Path) -> None:
         """Check that the archive leads from one backup to the next. Only few entries may follow the newest one."""
@@ -140,7 +145,15 @@ class Drill:
 
     def _restore(self, base: Manifest, index: int, folder: Path) -> tuple[Reached, State]:
         assert self.archive is not None
-        kept = Kept(self.place, [base], self.archive, self.owner.left, key=self.key)
+        kept = Kept(
+            self.place,
+            [base],
+            self.archive,
+            self.owner.left,
+            key=self.key,
+            edits=self.edits,
+            database=self.owner.database,
+        )
         path = folder / "restored.sqlite3"
 
         def get(target: Path) -> tuple[Reached, State]:

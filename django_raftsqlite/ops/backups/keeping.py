@@ -1,27 +1,25 @@
-"""Lists, prunes and fetches the backups in a place."""
+"""Lists, chooses and fetches the backups in a place."""
 
 from __future__ import annotations
 
+import enum
 import gzip
 import re
 import zlib
 from collections.abc import Callable, Collection, Iterable
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 from pathlib import Path
 
 from ...core.common.encryption import NO_KEY, KeyFile, Undecryptable
 from .manifest import LARGEST, SUFFIX, Manifest, ManifestError, decode_manifest
 from .ownership import Owner, OwnerDescription
-from .places import BLOCK, Place, digest_of
-
-UNFINISHED_KEPT = timedelta(hours=24)
-"""How long a data file without a manifest is kept, because its backup may still be running."""
+from .places import BLOCK, Place, PlaceError, digest_of
 
 STAMP = "%Y%m%dT%H%M%SZ"
-_DEFAULT_NAME = re.compile(r".+-(\d{8}T\d{6}Z)-\d+-([0-9a-f]{8})\.sqlite3(?:\.gz)?(?:\.age)?")
+_DEFAULT_NAME = re.compile(r".+-(\d{8}T\d{6}Z)-(\d+)-([0-9a-f]{8})\.sqlite3(?:\.gz)?(?:\.age)?")
 
 
 class NoBackup(Exception):
@@ -36,34 +34,66 @@ class DamagedBackup(NoBackup):
         self.manifest = manifest
 
 
+class Fault(enum.Enum):
+    """Why a stored object cannot be used."""
+
+    UNFINISHED = "it has no manifest"
+    MISSING = "its data file is missing"
+    NOT_UNDERSTOOD = "its manifest is damaged, or has a later format"
+    UNREADABLE = "the storage does not give it out"
+    DAMAGED = "it is not what was stored"
+    LOCKED = "its key is missing"
+
+
+BROKEN_MANIFEST = frozenset({Fault.NOT_UNDERSTOOD, Fault.UNREADABLE})
+
+
 @dataclass(frozen=True, slots=True)
 class Found:
-    """A data file of a place. ``manifest`` is None if it is not a backup; ``problem`` has the reason."""
+    """A data file of a place. If it is not a backup, it has no ``manifest``, and ``problem`` words its ``fault``."""
 
     name: str
     manifest: Manifest | None
     problem: str | None = None
+    fault: Fault | None = None
 
 
 def find_backups(place: Place) -> list[Found]:
     """Return the data files of a place: backups, oldest first, then the other files. Raises PlaceError."""
     names = set(place.names())
-    found = []
-    unfinished = []
-    for name in sorted({each.removesuffix(SUFFIX) for each in names}):  # all machines must get the same order
-        if name + SUFFIX not in names:
-            if ".sqlite3" in name:
-                unfinished.append(Found(name, None, "it has no manifest: it was not finished, or is being written"))
-        elif name in names:
-            try:
-                found.append(read_manifest(place, name))
-            except NoBackup as error:
-                unfinished.append(Found(name, None, str(error)))
-        elif ".sqlite3" in name:  # this user may not be allowed to read the files of other programs
-            with suppress(NoBackup):
-                unfinished.append(Found(read_manifest(place, name).file, None, "its data file is missing"))
-    complete = [Found(each.file, each) for each in _oldest_first(found)]
-    return [*complete, *sorted(unfinished, key=lambda each: each.name)]
+    stems = sorted({each.removesuffix(SUFFIX) for each in names})  # all machines must get the same order
+    # The files of other programs stay unopened: this user may not be allowed to read them.
+    found = [_examine(place, name, names) for name in stems if ".sqlite3" in name or {name, name + SUFFIX} <= names]
+    complete = _oldest_first([each.manifest for each in found if each.manifest is not None])
+    return [*(Found(each.file, each) for each in complete), *(each for each in found if each.fault)]
+
+
+def _examine(place: Place, name: str, names: Collection[str]) -> Found:
+    """Return what a data file is, by its manifest. ``names`` has all files of the place."""
+    if name + SUFFIX not in names:
+        return Found(name, None, "it has no manifest: it was not finished, or is being written", Fault.UNFINISHED)
+    try:
+        manifest = read_manifest(place, name)
+    except NoBackup as error:
+        return Found(name, None, str(error), Fault.NOT_UNDERSTOOD)
+    except (PlaceError, OSError) as error:
+        return Found(name, None, str(error), Fault.UNREADABLE)
+    return Found(name, manifest) if name in names else Found(name, None, Fault.MISSING.value, Fault.MISSING)
+
+
+def doubtful_files(found: Iterable[Found], owner: Owner) -> list[Found]:
+    """Return the finished backups that cannot be used, unless their names show that they are not the owner's.
+
+    A database that has taken no backup of its own knows none by its id.
+    """
+    found = list(found)
+    has_own = any(is_named_by(each.name, owner) for each in found)
+    return [
+        each
+        for each in found
+        if each.fault not in {None, Fault.UNFINISHED} and ".sqlite3" in each.name
+        if is_named_by(each.name, owner) or index_in_name(each.name) is None or not has_own
+    ]
 
 
 def _oldest_first(manifests: list[Manifest]) -> list[Manifest]:
@@ -88,40 +118,16 @@ def read_manifest(place: Place, name: str) -> Manifest:
     return manifest
 
 
-def prune(
-    place: Place,
-    found: Collection[Found],
-    owner: Owner,
-    keep: int,
-    now: datetime | None = None,
-    *,
-    schedule: str | None = None,
-    taken: Manifest | None = None,
-) -> list[str]:
-    """Remove the owner's oldest backups beyond ``keep``, and old unfinished ones. Returns their names.
-
-    ``found`` is the content of the place. Only backups of that ``schedule`` are counted and removed, so the nightly
-    ones and those that people take never displace each other. The one just ``taken`` stays, as the newest does.
-
-    The manifest is removed first, so that a half-removed backup does not count as one. Raises PlaceError.
-    """
-    kept = owner.removable(each.manifest for each in found if each.manifest is not None)
-    kept = [each for each in kept if each.schedule == schedule]
-    gone = [each.file for each in kept[: max(len(kept) - keep, 0)] if each != taken]
-    before = (now or datetime.now(UTC)) - UNFINISHED_KEPT
-    names = set(place.names())
-    unusable = [each.name for each in found if each.manifest is None]
-    gone += [name for name in unusable if not {name, name + SUFFIX} <= names and _is_abandoned(name, owner, before)]
-    for name in gone:
-        place.delete(name + SUFFIX)
-        place.delete(name)
-    return gone
-
-
-def _is_abandoned(name: str, owner: Owner, before: datetime) -> bool:
-    """Return whether an unfinished file is one of the owner's, by its name, and was begun before that time."""
+def is_named_by(name: str, owner: Owner) -> bool:
+    """Return whether a file's name shows that it is one of the owner's backups."""
     made = _DEFAULT_NAME.fullmatch(name)
-    return bool(made and is_begun_before(name, before) and any(each.startswith(made[2]) for each in owner.backups))
+    return made is not None and any(each.startswith(made[3]) for each in owner.backups)
+
+
+def index_in_name(name: str) -> int | None:
+    """Return the log index that a file's name shows, if it has a backup's default name."""
+    made = _DEFAULT_NAME.fullmatch(name)
+    return None if made is None else int(made[2])
 
 
 def is_begun_before(name: str, moment: datetime) -> bool:

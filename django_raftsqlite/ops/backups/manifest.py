@@ -29,7 +29,8 @@ class Manifest:
     log, or is None where there was none. ``time`` is when it was read: ISO 8601, UTC. ``id`` names the backup, and
     ``database`` names the database by the id of its first backup. Both are hexadecimal, and manifests of older
     releases have neither. ``schedule`` is "nightly" if ``raft serve`` took the backup, and otherwise None. ``key``
-    is the public key for which the file was encrypted, after any compression, or None.
+    is the public key for which the file was encrypted, after any compression, or None. ``edits`` has the
+    log index after each change that another program may have made, which the archive lacks.
     """
 
     file: str
@@ -54,6 +55,7 @@ class Manifest:
     database: str | None = None
     schedule: str | None = None
     key: str | None = None
+    edits: tuple[int, ...] = ()
 
     @property
     def moment(self) -> datetime:
@@ -75,12 +77,13 @@ class Manifest:
         return json.dumps(asdict(self), indent=2).encode() + b"\n"
 
 
-_TYPES: dict[str, tuple[type, ...]] = {
-    field.name: {"str": (str,), "int": (int,), "str | None": (str, type(None))}[str(field.type)]
-    for field in fields(Manifest)
+_NAMED_TYPES: dict[str, tuple[type, ...]] = {
+    "str": (str,),
+    "int": (int,),
+    "str | None": (str, type(None)),
+    "tuple[int, ...]": (list,),
 }
-
-
+_TYPES = {field.name: _NAMED_TYPES[str(field.type)] for field in fields(Manifest)}
 _ADDED = frozenset({"id", "database", "schedule", "key"})
 _ID = re.compile("[0-9a-f]{32}")
 
@@ -97,10 +100,11 @@ def decode_manifest(data: bytes) -> Manifest:
         raise ManifestError("it is not a JSON object")
     if value.get("format") != FORMAT:
         raise ManifestError(f"its format is {value.get('format')!r:.40}, and this version reads {FORMAT}")
-    value = dict.fromkeys(_ADDED) | value
+    value = dict.fromkeys(_ADDED) | {"edits": []} | value
     for name, types in _TYPES.items():
         if name not in value or not isinstance(value[name], types) or isinstance(value[name], bool):
             raise ManifestError(f"{name} is missing, or has the wrong type")
+    value["edits"] = tuple(value["edits"])
     manifest = Manifest(**{name: value[name] for name in _TYPES})
     _check_values(manifest)
     return manifest
@@ -112,6 +116,8 @@ def _check_values(manifest: Manifest) -> None:
         raise ManifestError(f"its file name {manifest.file!r:.80} is invalid")
     if any(each is not None and not _ID.fullmatch(each) for each in (manifest.id, manifest.database)):
         raise ManifestError("its id, or that of its database, is invalid")
+    if any(type(each) is not int for each in manifest.edits):
+        raise ManifestError("its edits are not log indexes")
     if manifest.compression not in (None, "gzip"):
         raise ManifestError(f"its compression {manifest.compression!r:.40} is unknown")
     try:

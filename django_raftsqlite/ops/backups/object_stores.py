@@ -2,7 +2,7 @@
 
 On its own, django-storages downloads a whole file into memory, or into the folder for temporary files, before the
 first byte can be read, and keeps up to 100 MB of an upload in memory. It stores names that end in ``.gz`` with a
-Content-Encoding, so the clients of Google and Azure decompress such files. On Azure it lists everything below a
+Content-Encoding, so some stores and clients decompress such files. On Azure it lists everything below a
 folder, with full names.
 
 A storage also inherits the project's settings for uploads, which often make files public. Backups ignore those.
@@ -66,6 +66,10 @@ class Store:
         saved: str = self.storage.save(path, File(content, path))
         return saved
 
+    def directory(self, _path: str, /) -> Path | None:
+        """Return where a folder is in this machine's file system, if it is there."""
+        return None
+
     def _key(self, path: str) -> str:
         """Return the file's full name in the store."""
         return normpath(join(self.storage.location, path)).lstrip("/")
@@ -78,6 +82,9 @@ class FileSystem(Store):
         storage = copy(storage)
         storage.file_permissions_mode = storage._file_permissions_mode or 0o600
         super().__init__(storage)
+
+    def directory(self, path: str, /) -> Path:
+        return Path(self.storage.location, path)
 
     def save(self, path: str, content: Any) -> str:
         file = Path(self.storage.path(path))
@@ -93,8 +100,11 @@ class FileSystem(Store):
         return saved
 
 
-def _private_copy(original: Any) -> Any:
-    """Return a copy of a storage that sends no public ACL or grant, and no headers meant for browsers and CDNs."""
+def _private_copy(original: Any, **parameters: str | None) -> Any:
+    """Return a copy of a storage that sends no public ACL or grant, and no headers meant for browsers and CDNs.
+
+    It sends the ``parameters`` with each object.
+    """
 
     def is_private(name: str, value: Any) -> bool:
         if name.lower() == "acl":
@@ -107,9 +117,10 @@ def _private_copy(original: Any) -> Any:
     if getattr(storage, "default_acl", None) not in _PRIVATE_ACLS:
         storage.default_acl = None
     inherited = storage.get_object_parameters
-    storage.get_object_parameters = lambda path: {
-        name: value for name, value in inherited(path).items() if value is None or is_private(name, value)
-    }
+    storage.get_object_parameters = lambda path: (
+        {name: value for name, value in inherited(path).items() if value is None or is_private(name, value)}
+        | parameters
+    )
     return storage
 
 
@@ -117,7 +128,9 @@ class S3(Store):
     """``storages.backends.s3``."""
 
     def __init__(self, storage: Any) -> None:
-        storage = _private_copy(storage)
+        storage = _private_copy(
+            storage, ContentType="application/octet-stream"
+        )  # with a type, no encoding is guessed
         storage.transfer_config = copy(storage.transfer_config)
         storage.transfer_config.use_threads = False  # each thread would hold parts of its own
         storage.transfer_config.multipart_threshold = storage.transfer_config.multipart_chunksize = S3_PART
@@ -145,7 +158,7 @@ class Google(Store):
     """``storages.backends.gcloud``."""
 
     def __init__(self, storage: Any) -> None:
-        storage = _private_copy(storage)
+        storage = _private_copy(storage, content_encoding=None)
         storage.blob_chunk_size = PIECE
         super().__init__(storage)
 

@@ -48,6 +48,13 @@ class Left(NamedTuple):
     next: str
 
 
+def last_of(archive: str, left: Mapping[str, Left]) -> str:
+    """Return the archive in which a log that begins in ``archive`` continues now."""
+    while archive in left:
+        archive = left[archive].next
+    return archive
+
+
 class OwnerDescription(enum.Enum):
     """The owner of a backup, in words."""
 
@@ -98,7 +105,7 @@ class Owner:
 
         If a copy of it keeps backups in the same place, those from before the copy was made may be the copy's, too.
         """
-        manifests = list(manifests)
+        manifests = self._oldest_first(manifests)
         copies = [each.index for each in manifests if self.whose(each) is OwnerDescription.COPY]
         parted = min(copies, default=0)
         return [each for each in manifests if self.whose(each) is OwnerDescription.OWN and each.index >= parted]
@@ -110,7 +117,7 @@ class Owner:
         one: without other backups, those of the only other database with the same alias count. Backups of unknown
         origin count if they can be this database's.
         """
-        manifests = list(manifests)
+        manifests = self._oldest_first(manifests)
         found = self._own_and_inherited(manifests)
         same = [each for each in manifests if each.alias == self.alias]
         if not found and self.empty:
@@ -123,6 +130,12 @@ class Owner:
         if found:
             return [each for each in manifests if each in found]
         return old if _may_share_database(old) else []
+
+    def _oldest_first(self, manifests: Iterable[Manifest]) -> list[Manifest]:
+        """Put the backups of the current log after those of earlier ones, whatever the clocks said."""
+        return sorted(
+            manifests, key=lambda each: bool(each.archive and last_of(each.archive, self.left) == self.archive)
+        )
 
     def _own_and_inherited(self, manifests: list[Manifest]) -> set[Manifest]:
         """Return this database's backups, and those that its source took before the first of them."""

@@ -60,6 +60,11 @@ class Folder:
         self._path = path
         self._mode = mode
 
+    @property
+    def directory(self) -> Path:
+        """The folder's path."""
+        return self._path
+
     def __str__(self) -> str:
         return str(self._path)
 
@@ -130,6 +135,11 @@ class StoragePlace:
 
     def __str__(self) -> str:
         return f"{self._prefix}/ in {self._label}"
+
+    @property
+    def directory(self) -> Path | None:
+        """The place's path, if the storage keeps its files in a directory."""
+        return self._store.directory(self._prefix)
 
     def _name(self, name: str) -> str:
         return f"{self._prefix}/{name}".strip("/")

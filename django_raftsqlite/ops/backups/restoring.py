@@ -19,10 +19,10 @@ from ...core.node.registry import open_node
 from ...core.sqlite.file.copying import SPARE_BYTES, Layout, NoSpace, layout_of, need_space
 from ...core.sqlite.replay.restoring import UnfitFile, prepare
 from ...core.sqlite.tables import holds_tables
-from .archived_log import UnreachableTarget
 from .keeping import NoBackup, fetch
 from .manifest import Manifest
 from .places import Place, PlaceError
+from .planner import UnreachableTarget
 from .taking import scratch_folder, wait_for_archive
 
 T = TypeVar("T")

@@ -28,7 +28,8 @@ from ...core.node.api import NodeConfig
 from ...core.node.disk_space import MAX_FLOOR_BYTES, SHARE
 from ...core.node.integrity.suspect import SuspectMarker
 from ...core.node.log.archive_keys import NOTE, TURNED_OFF, require_plain
-from ...core.node.registry import open_node
+from ...core.node.registry import hosted_status, open_node
+from ...core.node.status_types import NodeStatus
 from ...core.node.telemetry.measures import LAST_BACKUP
 from ...core.sqlite import forking
 from ...core.sqlite.determinism.connections import SQLiteConnection
@@ -40,6 +41,7 @@ from ...core.version import __version__
 from ...signals import send_backup_finished
 from .keeping import NoBackup, find_backups, name_for, read_manifest
 from .manifest import SUFFIX, Manifest
+from .mounts import require_mounted
 from .ownership import OwnerDescription, owner_of
 from .places import BLOCK, OpenStorage, Place, PlaceError, StoragePlace, blocks_of, check_kept, digest_of
 
@@ -114,6 +116,7 @@ class _BackupRun:
         identity = secrets.token_hex(16)
         try:
             key = self.config.backup_key.loaded()  # fails before the long steps
+            require_mounted(self.config, self.place)
             problem = self._claim(identity)
             if problem is not None:
                 self._catch_up()
@@ -257,6 +260,7 @@ class _BackupRun:
             id=identity,
             database=None if database is None else database.hex(),
             schedule=self.schedule,
+            edits=edits_in(open_node(config).status()),
         )
 
     def _check(self, copy: Path) -> tuple[State, Archive | None, bytes | None]:
@@ -310,6 +314,7 @@ class _BackupRun:
                     place.delete(manifest.file)
                 raise
         try:
+            require_mounted(self.config, place)  # which notes a directory that this backup has created
             with progress.step("verifying the stored backup", manifest.size) as advance:
                 check_kept(place, manifest.file, manifest.sha256, manifest.size, advance)
             place.write(manifest.file + SUFFIX, io.BytesIO(manifest.encode()), lambda _: None)
@@ -332,6 +337,18 @@ def wait_for_archive(config: NodeConfig) -> bool:
         with suppress(Unavailable):
             node.wait_for_entry(status["applied_index"], timeout=left)
     return True
+
+
+def edits_in(status: NodeStatus | None) -> tuple[int, ...]:
+    """Return the log index after each change that a node's archive may lack."""
+    return () if status is None or status["archive"] is None else tuple(status["archive"].get("edits", ()))
+
+
+def hosted_edits(config: NodeConfig) -> tuple[int, ...]:
+    """Return the :func:`edits_in` the status of a node that runs and answers. No node is started."""
+    with suppress(Error):
+        return edits_in(hosted_status(config))
+    return ()
 
 
 def stop_encrypting(config: NodeConfig, place: Place) -> None:

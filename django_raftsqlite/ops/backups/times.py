@@ -1,4 +1,4 @@
-"""Reads a point in time or a length of time from the command line."""
+"""Points in time and lengths of time, as the command line and the log's entries have them."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 
 EXAMPLES = 'such as 2026-11-20T14:03:00Z, 2026-11-20T15:03+01:00, "2026-11-20 14:03 UTC" or "10 min ago"'
 
+_EPOCH = datetime.fromtimestamp(0, UTC)
 _SECONDS = {"s": 1, "sec": 1, "second": 1, "m": 60, "min": 60, "minute": 60, "h": 3600, "hour": 3600}
 _SECONDS |= {"d": 86400, "day": 86400, "w": 604800, "week": 604800}
 
@@ -33,3 +34,18 @@ def parse_recovery_target(text: str) -> datetime:
     except (ValueError, OverflowError) as error:
         raise ValueError(f"{text!r} is not an exact time: {error}. Use a time {EXAMPLES}") from None
     return moment
+
+
+def written(time: datetime) -> str:
+    """Return a time as ``--to`` takes it."""
+    return time.isoformat(timespec="milliseconds")
+
+
+def time_of(clock: int) -> datetime:
+    """Return the time of an entry's clock."""
+    return _EPOCH + timedelta(milliseconds=clock)
+
+
+def clock_of(time: datetime) -> int:
+    """Return a time as an entry's clock, in milliseconds."""
+    return (time - _EPOCH) // timedelta(milliseconds=1)

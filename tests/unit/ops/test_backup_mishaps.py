@@ -7,13 +7,14 @@ import os
 import shutil
 import sqlite3
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import AbstractContextManager, closing
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 from unittest.mock import DEFAULT, patch
 
 import pytest
+from django.core.files.storage import FileSystemStorage
 from django.core.management.base import CommandError
 
 from django_raftsqlite.core.node.api import ArchiveConfig, NodeConfig
@@ -22,12 +23,16 @@ from django_raftsqlite.core.node.registry import close_node, open_node
 from django_raftsqlite.management.commands import raft
 from django_raftsqlite.management.verbs import backup
 from django_raftsqlite.ops.backups import archived_log
-from django_raftsqlite.ops.backups.archived_log import Log
-from django_raftsqlite.ops.backups.keeping import find_backups, prune
+from django_raftsqlite.ops.backups.archived_log import Tail
+from django_raftsqlite.ops.backups.archiving import archive_in_storage
+from django_raftsqlite.ops.backups.catalogue import read_catalogue
+from django_raftsqlite.ops.backups.keeping import find_backups
 from django_raftsqlite.ops.backups.manifest import Manifest
 from django_raftsqlite.ops.backups.ownership import Owner
 from django_raftsqlite.ops.backups.places import Folder, PlaceError
+from django_raftsqlite.ops.backups.pruning import Pruning
 from django_raftsqlite.ops.backups.taking import take_backup
+from django_raftsqlite.ops.verdict import findings_of
 from django_raftsqlite.signals import backup_finished
 from tests.support.nodes import eventually, read, write
 
@@ -129,7 +134,9 @@ def test_json_files_of_other_programs_are_not_opened(kept: Path) -> None:
 
 
 @pytest.mark.parametrize("lost", ["", ".json", "half of the manifest"])
-def test_a_restore_warns_of_a_newer_backup_that_has_lost_a_file(new_shop: NewShop, kept: Path, lost: str) -> None:
+def test_a_restore_refuses_to_pass_over_a_newer_backup_unless_that_is_unfinished(
+    new_shop: NewShop, kept: Path, lost: str
+) -> None:
     shop = new_shop(archive=False)
     shop.add("a")
     shop.back_up()
@@ -140,8 +147,13 @@ def test_a_restore_warns_of_a_newer_backup_that_has_lost_a_file(new_shop: NewSho
     else:
         (kept / f"{newest}{lost}").unlink()
     (kept / (older := "default-20200101T000000Z-1-aaaaaaaa.sqlite3")).touch()
-    said = shop.raft("restore", kept, "--yes")
-    assert f"Warning: {newest}" in said and older not in said
+    if lost == ".json":
+        said = shop.raft("restore", kept, "--yes")
+        assert f"Warning: {newest}" in said and older not in said
+    else:
+        with pytest.raises(CommandError, match=f"nothing was changed: {newest} may be newer"):
+            shop.raft("restore", kept, "--yes")
+        assert shop.rows() == "ab"
 
 
 def test_a_backup_with_an_unusable_manifest_is_not_removed_as_unfinished(new_shop: NewShop, kept: Path) -> None:
@@ -149,7 +161,9 @@ def test_a_backup_with_an_unusable_manifest_is_not_removed_as_unfinished(new_sho
     shop.add("a")
     manifest, place = shop.back_up(format=2), Folder(kept)
     owner = Owner("default", backups=frozenset({manifest.identity}))
-    assert prune(place, find_backups(place), owner, 1, datetime(2999, 1, 1, tzinfo=UTC)) == []
+    assert (
+        Pruning(place, read_catalogue(place, None), owner).remove_backups(1, datetime(2999, 1, 1, tzinfo=UTC)) == []
+    )
 
 
 @pytest.mark.parametrize("archive", [False, True])
@@ -165,6 +179,17 @@ def test_the_log_decides_which_backup_is_newest_whatever_the_clocks_say(
     assert stale.file in shop.raft("restore", kept, "--yes")
     assert shop.rows() == "ab"
     assert f"removed {stale.file}" in shop.raft("backup", kept, "--keep", 1)
+
+
+def test_a_backup_in_the_current_archive_is_newer_than_any_in_a_former_one(new_shop: NewShop) -> None:
+    shop = new_shop()
+    shop.add("a")
+    shop.back_up(time="2999-01-01T00:00:00+00:00")
+    shop.begin_another_archive()
+    shop.add("b")
+    shop.back_up()
+    shop.raft("restore", "--yes")
+    assert shop.rows() == "ab"
 
 
 def test_keep_never_removes_the_backup_that_it_has_just_taken(new_shop: NewShop, kept: Path) -> None:
@@ -245,6 +270,15 @@ def test_a_new_archive_is_reported_until_its_first_backup(new_shop: NewShop, kep
     assert "Warning" not in shop.raft("restore", "--into", kept.parent / "newest")
 
 
+def test_a_time_after_an_edit_never_gives_the_state_before_it(new_shop: NewShop) -> None:
+    shop = new_shop()
+    shop.add("a")
+    shop.back_up()
+    shop.begin_another_archive()
+    with pytest.raises(CommandError, match="no backup leads to"):
+        shop.raft("restore", "--to", "0 s ago", "--yes")
+
+
 def test_a_time_after_a_rebuild_never_gives_the_state_of_the_old_site_that_still_runs(new_shop: NewShop) -> None:
     old, new = new_shop("old"), new_shop("new")
     old.add("a")
@@ -282,7 +316,7 @@ def test_an_archive_that_ends_with_an_election_has_the_time_of_its_last_write(ne
     shop.add("a")
     archive = shop.back_up().archive
     close_node(shop.config.name)
-    log = Log(Folder(kept), archive)
+    log = Tail(Folder(kept), archive)
     last, clock = log.end()
     name, data = encode_segment(bytes.fromhex(archive), [(last + 1, 9, b"")])
     (kept / name.path(bytes.fromhex(archive))).write_bytes(data)
@@ -340,9 +374,14 @@ def test_an_edit_of_a_killed_nodes_file_is_a_gap_until_the_next_backup(new_shop:
     shop = new_shop("killed")
     with closing(sqlite3.connect(shop.config.name)) as other, other:
         other.execute("UPDATE t SET x = upper(x)")
-    shop.add("c")
+    edited = shop.add("c")
     assert open_node(shop.config).status()["archive"]["gap"] is not None
-    shop.back_up()
+    with pytest.raises(CommandError, match="another program may have changed"):
+        shop.raft("drill")
+    for _ in ("before the next backup", "after it"):
+        with pytest.raises(CommandError, match="another program may have changed"):
+            shop.raft("restore", "--to", edited, "--yes")
+        shop.back_up()
     close_node(shop.config.name)  # the status reads its note of the last backup only every few seconds
     moment = shop.add("d")
     assert open_node(shop.config).status()["archive"]["gap"] is None
@@ -376,3 +415,144 @@ def test_an_exported_file_has_the_indexes_that_plain_sqlite_computes(new_shop: N
 def test_an_empty_variable_does_not_name_the_current_directory(new_shop: NewShop, arguments: tuple[str, ...]) -> None:
     with pytest.raises(CommandError, match="is empty"):
         new_shop(archive=False).raft(*arguments)
+
+
+def refusing(*paths: Path) -> AbstractContextManager[object]:
+    """Let the storage refuse to give these files out."""
+    original = Folder.open
+
+    def open_(place: Folder, name: str) -> object:
+        if place.directory / name in paths:
+            raise PlaceError(f"{name} cannot be read: 403 Forbidden")
+        return original(place, name)
+
+    return patch.object(Folder, "open", open_)
+
+
+@pytest.mark.parametrize("suffix", ["", ".json"])
+def test_an_unreadable_backup_stops_no_restore_and_stays_with_its_log(
+    new_shop: NewShop, kept: Path, suffix: str
+) -> None:
+    shop = new_shop()
+    shop.add("a")
+    oldest = shop.back_up()
+    early = shop.add("b")
+    second = shop.back_up()
+    late = shop.add("c")
+    with refusing(kept / f"{second.file}{suffix}"):
+        shop.raft("restore", "--to", late, "--yes")
+    assert shop.rows() == "abc"
+    with refusing(kept / f"{oldest.file}{suffix}"):
+        said = shop.raft("backup", "--keep", 1)
+    assert f"{oldest.file} was kept" in said and f"removed {second.file}" in said
+    shop.raft("restore", "--to", early, "--yes")
+    assert shop.rows() == "ab"
+
+
+def test_the_unreadable_files_of_another_site_stop_nothing(new_shop: NewShop, kept: Path) -> None:
+    other = new_shop("other")
+    other.add("o")
+    other.back_up()
+    close_node(other.config.name)
+    with refusing(*kept.rglob("*")):
+        shop = new_shop()
+        shop.add("a")
+        shop.add("b")
+        first = shop.back_up()
+        assert f"removed {first.file}" in shop.raft("backup", "--keep", 1)
+        assert "The drill passed" in shop.raft("drill")
+        shop.add("c")
+        shop.raft("restore", "--yes")
+    assert shop.rows() == "ab"
+
+
+def test_a_site_whose_backup_is_broken_gets_no_file_of_another_site(new_shop: NewShop, kept: Path) -> None:
+    shop, other = new_shop(), new_shop("other")
+    other.add("o")
+    other.back_up()
+    shop.add("a")
+    (kept / f"{shop.back_up().file}.json").write_text("{")
+    with pytest.raises(CommandError, match="it is not clear which backups"):
+        shop.raft("restore", "--into", kept.parent / "past")
+
+
+@pytest.mark.parametrize("pruner", ["the one that left", "the one that stayed"])
+def test_neither_a_site_nor_its_copy_removes_the_others_only_backup(
+    new_shop: NewShop, tmp_path: Path, pruner: str
+) -> None:
+    stayed = new_shop("stayed")
+    stayed.add("a")
+    shared = stayed.back_up()
+    close_node(stayed.config.name)
+    shutil.copytree(tmp_path / "stayed", tmp_path / "left")
+    moments = {stayed: [stayed.add(row) for row in "bc"][-1]}
+    left = new_shop("left")
+    eventually(lambda: open_node(left.config).status()["archive"]["left"], "it has noticed the other's entries")
+    moments[left] = left.add("L")
+    first, second = (left, stayed) if pruner == "the one that left" else (stayed, left)
+    rows = second.rows()
+    assert f"{shared.file} was kept" in first.raft("backup", "--keep", 1)
+    second.add("later")
+    second.raft("restore", "--to", moments[second], "--yes")
+    assert second.rows() == rows
+
+
+def test_a_directory_that_is_no_longer_mounted_gets_no_backup(new_shop: NewShop, kept: Path) -> None:
+    shop = new_shop(archive=False)
+    shop.add("a")
+    with patch("os.path.ismount", lambda path: path == kept):
+        shop.raft("backup", kept)
+    before = sorted(kept.iterdir())
+    with pytest.raises(CommandError, match="is no longer mounted") as refused:
+        shop.raft("backup", kept)
+    assert sorted(kept.iterdir()) == before
+    Path(str(refused.value).rpartition("delete ")[2]).unlink()
+    shop.raft("backup", kept)
+
+
+@pytest.fixture
+def stored_shop(new_shop: NewShop, kept: Path, monkeypatch: pytest.MonkeyPatch) -> Shop:
+    """A shop with a backup, whose archive is in an entry of ``STORAGES``."""
+    monkeypatch.setattr("django_raftsqlite.ops.backups.places.storages", {"backups": FileSystemStorage(kept)})
+    shop = new_shop()
+    shop.config = replace(shop.config, archive=archive_in_storage("backups", "default", 0.02, 10**6))
+    shop.add("a")
+    shop.raft("backup")
+    shop.add("b")
+    return shop
+
+
+def findings(shop: Shop) -> str:
+    return " ".join(each.text for each in findings_of(open_node(shop.config).status(), 0, needs_backup=False))
+
+
+def test_the_archive_waits_for_a_directory_that_has_gone(stored_shop: Shop, kept: Path, tmp_path: Path) -> None:
+    shop = stored_shop
+    kept.rename(tmp_path / "unmounted")
+    write(open_node(shop.config), "INSERT INTO t VALUES ('c')")
+    eventually(lambda: "its disk is not mounted" in findings(shop), "the status says so")
+    with pytest.raises(CommandError, match="its disk is not mounted"):
+        shop.raft("backup")
+    assert not kept.exists()
+    (tmp_path / "unmounted").rename(kept)
+    shop.raft("restore", "--to", shop.add("d"), "--yes")
+    assert shop.rows() == "abcd"
+
+
+def test_the_status_says_what_can_be_restored_and_notices_an_emptied_storage(stored_shop: Shop, kept: Path) -> None:
+    shop = stored_shop
+
+    def promises_the_present() -> bool:
+        status = open_node(shop.config).status()
+        return [last for _, last in status["archive"]["restorable"][-1:]] == [status["applied_index"]]
+
+    eventually(promises_the_present, "the survey has seen the backup")
+    shop.add("c")
+    assert promises_the_present()
+    for path in [each for each in kept.rglob("*") if each.is_file()]:
+        path.unlink()
+    shop.add("d")
+    eventually(lambda: "although one was stored there" in findings(shop), "the status says so")
+    assert open_node(shop.config).status()["archive"]["restorable"] == []
+    shop.raft("backup")
+    eventually(lambda: promises_the_present() and not findings(shop), "all is well again")

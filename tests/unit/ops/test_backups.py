@@ -28,8 +28,9 @@ from django_raftsqlite.core.node.api import ArchiveConfig, NodeConfig
 from django_raftsqlite.core.node.process import ProcessNode
 from django_raftsqlite.core.node.registry import close_node, open_node
 from django_raftsqlite.core.node.telemetry.measures import read_last_backup
-from django_raftsqlite.ops.backups import keeping, restoring, taking
-from django_raftsqlite.ops.backups.keeping import NoBackup, choose, find_backups, prune
+from django_raftsqlite.ops.backups import keeping, pruning, restoring, taking
+from django_raftsqlite.ops.backups.catalogue import read_catalogue
+from django_raftsqlite.ops.backups.keeping import NoBackup, choose, find_backups
 from django_raftsqlite.ops.backups.manifest import Manifest, ManifestError, decode_manifest
 from django_raftsqlite.ops.backups.ownership import Owner
 from django_raftsqlite.ops.backups.places import Folder, Place, PlaceError, StoragePlace, check_kept
@@ -420,7 +421,7 @@ class TestKeeping:
         ]
         for name in left:
             place.write(name, io.BytesIO(b"x"), lambda _: None)
-        gone = prune(place, find_backups(place), owner, 2, now)
+        gone = pruning.Pruning(place, read_catalogue(place, None), owner).remove_backups(2, now)
         assert gone == [days[0].file, days[1].file, left[0]]
         found = find_backups(place)
         assert [each.manifest for each in found if each.manifest] == [other, *days[2:]]
@@ -444,7 +445,7 @@ class TestKeeping:
         with monkeypatch.context() as patch:
             patch.setattr(type(place), "delete", once)
             with pytest.raises(KeyboardInterrupt):
-                prune(place, find_backups(place), owns(old, kept), 1)
+                pruning.Pruning(place, read_catalogue(place, None), owns(old, kept)).remove_backups(1)
         assert [each.manifest for each in find_backups(place)] == [kept, None]
 
     @pytest.mark.parametrize(
@@ -621,7 +622,7 @@ def config_copy(config: NodeConfig, tmp_path: Path) -> Path:
 
 
 def test_unfinished_backups_are_given_a_day(place: Place) -> None:
-    assert timedelta(hours=24) == keeping.UNFINISHED_KEPT
+    assert timedelta(hours=24) == pruning.UNFINISHED_KEPT
 
 
 def test_a_copy_without_a_terminal_reports_every_hundred_thousand_rows():

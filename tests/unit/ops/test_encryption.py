@@ -15,10 +15,13 @@ from django_raftsqlite.backend.configuration import configure
 from django_raftsqlite.core.common.encryption import KeyFile, UnusableKey, new_key
 from django_raftsqlite.core.node.log.archive_keys import mark_key
 from django_raftsqlite.core.node.log.archive_segments import encode_segment
-from django_raftsqlite.ops.backups.archived_log import Log, plain_segments, unopened
+from django_raftsqlite.ops.backups.catalogue import read_catalogue
+from django_raftsqlite.ops.backups.missing_keys import find_locked, plain_segments
 from django_raftsqlite.ops.backups.ownership import Owner
 from django_raftsqlite.ops.backups.places import Folder
+from django_raftsqlite.ops.backups.planner import UnreachableTarget
 from django_raftsqlite.ops.verdict import _of_keys
+from tests.support.backups import ArchivedLog
 from tests.support.seeds import choose_seed
 
 TEXT = new_key()
@@ -83,15 +86,20 @@ def test_the_status_names_each_member_that_cannot_read_what_another_writes():
     assert not list(_of_keys({"a": [], "b": []}))
 
 
+def locked(place, key, **options):
+    found = find_locked(read_catalogue(place, place), place, key, Owner("default"), **options)
+    return "\n".join(each.text for each in found)
+
+
 def test_a_plain_segment_after_an_encrypted_one_is_read_with_a_warning(key, tmp_path, caplog):
     place, archive = Folder(tmp_path), bytes(16)
     for index in (1, 2, 3):
         name, data = encode_segment(archive, [(index, 1, b"")])
         place.write(name.path(archive), io.BytesIO(key.encrypted(data) if index == 2 else data), int)
-    assert [entry[0] for entry in Log(place, archive.hex(), key=key).entries(1)] == [1, 2, 3]
+    assert [entry[0] for entry in ArchivedLog(place, archive.hex(), key=key).entries(1)] == [1, 2, 3]
     assert [str(name) in each for each in caplog.messages if "not encrypted" in each] == [True]
-    with pytest.raises(UnusableKey):  # it must not pass for the archive's end
-        list(Log(place, archive.hex()).entries(1))
+    with pytest.raises(UnreachableTarget, match="is encrypted"):  # it must not pass for the archive's end
+        list(ArchivedLog(place, archive.hex()).entries(1))
 
 
 @pytest.mark.parametrize("marked", [True, False], ids=["marked", "as 0.9.0 wrote them"])
@@ -110,7 +118,7 @@ def test_exactly_the_segments_of_a_missing_key_are_named_without_reading_all(key
             index += 1
     read, opened = [], place.open
     monkeypatch.setattr(place, "open", lambda name: read.append(name) or opened(name))
-    found = "\n".join(unopened(place, key, Owner("default"), samples=10).values())
+    found = locked(place, key, samples=10)
     assert re.findall(r"(\d+) to (\d+)", found) == lost
     assert found.count(old.public_keys()[0]) == 3 * marked
     assert len(read) < (12 if marked else 45)
@@ -123,7 +131,10 @@ def test_the_plain_segments_among_encrypted_ones_are_named(key, tmp_path):
         name, data = encode_segment(archive, [(index, 1, b"")])
         data = each.encrypted(data) if each else data
         place.write(name.path(archive), io.BytesIO(data[:3] if index == 7 else data), int)
-    assert re.findall(r"(\d) to (\d)", "\n".join(plain_segments(place))) == [("2", "3"), ("5", "5")]
+    assert re.findall(r"(\d) to (\d)", "\n".join(plain_segments(read_catalogue(place, place), place))) == [
+        ("2", "3"),
+        ("5", "5"),
+    ]
 
 
 def test_each_of_two_missing_keys_is_named_with_its_own_segments(key, tmp_path):
@@ -132,5 +143,5 @@ def test_each_of_two_missing_keys_is_named_with_its_own_segments(key, tmp_path):
         name, data = encode_segment(archive, [(index, 1, b"")])
         mark_key(place, archive, index, each.public_keys()[0])
         place.write(name.path(archive), io.BytesIO(each.encrypted(data)), int)
-    found = re.findall(r"to (\d) .*? the key (age1\w+)", "\n".join(unopened(place, key, Owner("default")).values()))
+    found = re.findall(r"to (\d) .*? the key (age1\w+)", locked(place, key))
     assert found == [("1", *lost[0].public_keys()), ("2", *lost[1].public_keys())]

@@ -26,13 +26,16 @@ from django.test import override_settings
 
 from django_raftsqlite.core.node.api import ArchiveConfig, NodeConfig
 from django_raftsqlite.core.node.registry import close_node, open_node
-from django_raftsqlite.ops.backups.archived_log import Log
-from django_raftsqlite.ops.backups.keeping import choose, fetch, find_backups, prune
+from django_raftsqlite.ops.backups.catalogue import read_catalogue
+from django_raftsqlite.ops.backups.keeping import choose, fetch, find_backups
 from django_raftsqlite.ops.backups.object_stores import PIECE
 from django_raftsqlite.ops.backups.ownership import owner_of
 from django_raftsqlite.ops.backups.places import PlaceError, StoragePlace, digest_of
-from django_raftsqlite.ops.backups.point_in_time import Kept, Target, replay
+from django_raftsqlite.ops.backups.planner import Target
+from django_raftsqlite.ops.backups.point_in_time import Kept, replay
+from django_raftsqlite.ops.backups.pruning import Pruning
 from django_raftsqlite.ops.backups.taking import take_backup
+from tests.support.backups import ArchivedLog
 from tests.support.nodes import eventually, write
 from tests.support.object_stores import AZURITE, STORES, Settings
 
@@ -131,7 +134,7 @@ def test_backups_go_there_and_come_back(config: NodeConfig, place: StoragePlace,
         assert (tmp_path / each.file).stat().st_size == each.database_size
     owner = owner_of(config, "default")
     newest = choose(find_backups(place), place, owner, None)
-    prune(place, find_backups(place), owner, 1)
+    Pruning(place, read_catalogue(place, None), owner).remove_backups(1)
     assert [each.manifest for each in find_backups(place)] == [newest]
 
 
@@ -145,7 +148,7 @@ def test_the_log_is_archived_there(config: NodeConfig, place: StoragePlace) -> N
         applied = open_node(config).status()["applied_index"]
         told = archive(config)
         assert told["problem"] is None
-        indexes = [index for index, _, _ in Log(place, told["name"]).entries(begun)]
+        indexes = [index for index, _, _ in ArchivedLog(place, told["name"]).entries(begun)]
         assert indexes == list(range(begun, indexes[-1] + 1))
         assert indexes[-1] >= applied
         close_node(config.name)
@@ -164,7 +167,7 @@ def test_what_the_first_release_kept_is_listed_and_restored(make: Make, config: 
     place = StoragePlace(storage, "raftsqlite/default", "the store")
     (manifest,) = (each.manifest for each in find_backups(place))
     assert manifest is not None
-    newest = max(entry[0] for entry in Log(place, str(manifest.archive)).entries(manifest.index))
+    newest = max(entry[0] for entry in ArchivedLog(place, str(manifest.archive)).entries(manifest.index))
     books = json.loads((FIRST / "expected.json").read_text())["one"]["book"]
     for index, expected in ((manifest.index, books[:6]), (newest, books)):
         path = tmp_path / str(index)

@@ -11,9 +11,11 @@ import pytest
 
 from django_raftsqlite.core.node.log.archive_segments import LogEntry, encode_segment
 from django_raftsqlite.core.sqlite.entry import Entry, encode_entry
-from django_raftsqlite.ops.backups.archived_log import Log, UnreachableTarget
+from django_raftsqlite.ops.backups.archived_log import Tail
+from django_raftsqlite.ops.backups.catalogue import read_catalogue
 from django_raftsqlite.ops.backups.places import Folder
-from django_raftsqlite.ops.backups.point_in_time import find_index
+from django_raftsqlite.ops.backups.planner import History, UnreachableTarget, find_index
+from tests.support.backups import ArchivedLog
 
 NOON = datetime(2026, 11, 20, 12, tzinfo=UTC)
 ARCHIVE = "ab" * 16
@@ -81,7 +83,7 @@ def keep(place: Folder, *entries: LogEntry) -> None:
     place.write(name.path(bytes.fromhex(ARCHIVE)), io.BytesIO(data), lambda _: None)
 
 
-def indexes(log: Log, first: int = 1) -> Iterator[int]:
+def indexes(log: ArchivedLog, first: int = 1) -> Iterator[int]:
     return (index for index, _, _ in log.entries(first))
 
 
@@ -90,7 +92,7 @@ def test_what_two_leaders_archived_is_given_once(tmp_path: Path) -> None:
     keep(place, *map(entry, range(1, 5)))
     keep(place, *map(entry, range(3, 5)))
     keep(place, *map(entry, range(3, 9)))
-    assert list(indexes(Log(place, ARCHIVE))) == list(range(1, 9))
+    assert list(indexes(ArchivedLog(place, ARCHIVE))) == list(range(1, 9))
 
 
 @pytest.mark.parametrize("theirs", [(3, 5), (3, 9), (4, 7), (5, 6)])
@@ -100,7 +102,7 @@ def test_nothing_is_given_of_what_two_databases_archived(tmp_path: Path, theirs:
     keep(place, *map(entry, range(1, 3)))
     keep(place, *map(entry, range(3, 7)))
     keep(place, *(entry(index, index > 3) for index in range(*theirs)))
-    found = indexes(Log(place, ARCHIVE))
+    found = indexes(ArchivedLog(place, ARCHIVE))
     parted = max(theirs[0], 4)
     assert [next(found) for _ in range(parted - 1)] == list(range(1, parted))
     with pytest.raises(UnreachableTarget, match=f"from log index {parted} on"):
@@ -112,7 +114,7 @@ def test_clocks_are_read_over_gaps(tmp_path: Path) -> None:
     place = Folder(tmp_path)
     keep(place, *map(entry, range(1, 3)))
     keep(place, *map(entry, range(5, 7)))
-    log = Log(place, ARCHIVE)
+    log = ArchivedLog(place, ARCHIVE)
     assert [index for index, _ in log.clocks(2)] == [2, 5, 6]
     with pytest.raises(UnreachableTarget, match="lacks the log entries 3 to 4"):
         list(indexes(log))
@@ -122,6 +124,6 @@ def test_a_segment_is_found_from_the_folder_that_it_reaches_into(tmp_path: Path)
     place, border = Folder(tmp_path), 3 << 16
     for first, last in [(1, 2), (border - 2, border + 2), (border + 3, border + 4), (2 * border, 2 * border)]:
         keep(place, *map(entry, range(first, last + 1)))
-    log = Log(place, ARCHIVE)
-    assert [name.first for name in log.segments(border + 1, border + 3)] == [border - 2, border + 3]
-    assert log.end() == (2 * border, 2000 * border)
+    log = History(read_catalogue(place, place), []).log(ARCHIVE)
+    assert [piece.first for piece in log.between(border + 1, border + 3)] == [border - 2, border + 3]
+    assert Tail(place, ARCHIVE).end() == (2 * border, 2000 * border)

@@ -19,11 +19,12 @@ from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ...raft.storage.abort_records import AbortPhase
 from ...sqlite.tables import Archive
-from ..api import ArchiveConfig
+from ..api import ArchiveConfig, ArchiveStore, Survey
 from ..apply.applier import Applier
 from ..cluster.leader import Leader
 from ..cluster.member_reports import MemberReports
 from ..interfaces import NodePart, Tick
+from ..status_types import BackupStatus
 from ..telemetry.measures import LastBackup, newest
 from ..threads import Latch, Stopped, Worker
 from .archive_fetch import EntryFetcher
@@ -39,7 +40,7 @@ from .archive_segments import (
     newest_first,
     parse_name,
 )
-from .archive_watch import Drills, KeyWatch, StorageCheck
+from .archive_watch import ArchiveFacts, Drills, StorageCheck, StorageWatch
 from .compaction import Hold
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -104,7 +105,8 @@ class Archiver(NodePart):
         leader: Leader,
         name: str,
         key: KeyFile = NO_KEY,
-        unopened: Callable[[], list[str]] = list,
+        survey: Callable[[BackupStatus | None, Sequence[int]], Survey] = lambda *_: Survey([], [], {}),
+        require_mounted: Callable[[ArchiveStore], None] = lambda _: None,
     ) -> None:
         self._driver = driver
         self._member_reports = member_reports
@@ -128,6 +130,9 @@ class Archiver(NodePart):
         self._parted: tuple[bytes, int] | None = None  # an archive with foreign entries, and the last common index
         self._doubted = b""  # an archive in which foreign entries were seen only once so far
         self._known: set[SegmentName] = set()  # segments that were recently compared or written; worker thread only
+        self._stored: SegmentName | None = None  # the newest segment that was seen in the storage; worker thread only
+        self._inspections = 0
+        self._require_mounted = require_mounted
         self._first = 0
         self._written: str | None = None  # the path of the newest segment, while this node leads
         self._check = StorageCheck(self._worker, self._touch)
@@ -135,7 +140,7 @@ class Archiver(NodePart):
         self._folder = driver.config.log.parent
         self._drills = Drills(self._folder)
         self._own_backup = LastBackup(self._folder)
-        self._key_watch = KeyWatch(Worker(f"raftsqlite-keys {name}", driver), key, unopened, self._folder)
+        self._watch = StorageWatch(Worker(f"raftsqlite-keys {name}", driver), key, survey, self._folder)
         self.archived: int | None = None
         self.gap: int | None = None
         self.problem: str | None = None
@@ -144,39 +149,46 @@ class Archiver(NodePart):
     def start(self) -> None:
         """Start the worker threads."""
         self._worker.start()
-        self._key_watch.worker.start()
+        self._watch.worker.start()
 
     def close(self) -> None:
         """End the worker threads, waiting at most CLOSE_TIMEOUT_SECONDS for each. Not on the loop thread."""
         self._worker.close(CLOSE_TIMEOUT_SECONDS)
-        self._key_watch.worker.close(CLOSE_TIMEOUT_SECONDS)
+        self._watch.worker.close(CLOSE_TIMEOUT_SECONDS)
 
     def status(self, view: RaftView) -> dict[str, Any]:
         """Return the archive's part of the node's status. ``behind`` counts the entries that are not archived yet."""
         archive = self._applier.archive
         others = self._others()
-        backed_up = self._backed_up()
-        gap = self.gap
-        if gap is None and backed_up and archive is not None:
-            # No earlier backup leads into a new archive, or past another program's edit.
-            gap = max(0 if archive.left else archive.begun, self._driver.logged_from)
         unshared = self._of_members("unshared", self._check.problem)
-        unopened = self._of_members("unopened", self._key_watch.unopened)
+        unopened = self._of_members("unopened", [*self._watch.survey.unopened.values()])
         return {
             "name": None if archive is None else archive.name.hex(),
             "begun": None if archive is None else archive.begun,
             "index": self.archived,
             "behind": None if self.archived is None else max(view.commit_index - self.archived, 0),
-            "gap": gap if gap is not None and backed_up < gap else None,
+            "gap": self._open_gap(archive),
             "left": None if archive is None or not archive.left else archive.left.hex(),
             "segments": self.segments,
             "problem": self.problem,
             "unshared": {each: problem for each, problem in unshared.items() if problem},
             "unset": sorted(self._member_reports.recent().keys() - others.keys()),
             "drills": self._drills.newest(others.values()),
-            "keys": self._of_members("keys", self._key_watch.own()),
+            "keys": self._of_members("keys", self._watch.own()),
             "unopened": {each: files for each, files in unopened.items() if files},
+            "restorable": self._watch.restorable(self._facts(), self.archived),
+            "faults": self._watch.survey.faults,
+            "edits": list(self._driver.edits),
         }
+
+    def _open_gap(self, archive: Archive | None) -> int | None:
+        """Return the index before which the archive may lack writes, unless a backup has followed."""
+        backed_up = self._backed_up()
+        gap = self.gap
+        if gap is None and backed_up and archive is not None:
+            # No earlier backup leads into a new archive, or past another program's edit.
+            gap = max([0 if archive.left else archive.begun, *self._driver.edits])
+        return gap if gap is not None and backed_up < gap else None
 
     def _others(self) -> dict[str, dict[str, Any]]:
         """Return the :meth:`report` of each other member that has an archive."""
@@ -188,9 +200,16 @@ class Archiver(NodePart):
         told = {each: report.get(key, []) for each, report in self._others().items()}
         return {**told, self._driver.config.address: own}
 
+    def _facts(self) -> ArchiveFacts:
+        name = None if self._applier.archive is None else self._applier.archive.name.hex()
+        return ArchiveFacts(name, self._last_backup(), self._driver.edits, self.gap, self._inspections)
+
+    def _last_backup(self) -> BackupStatus | None:
+        return newest([self._own_backup(), *(each.get("backup") for each in self._member_reports.latest.values())])
+
     def _backed_up(self) -> int:
         """Return the log index of the members' last backup, or 0."""
-        last = newest([self._own_backup(), *(each.get("backup") for each in self._member_reports.latest.values())])
+        last = self._last_backup()
         return 0 if last is None else last["index"]
 
     def report(self, view: RaftView) -> dict[str, Any]:
@@ -200,8 +219,11 @@ class Archiver(NodePart):
         """
         state = {"index": self.archived, "gap": self.gap, "problem": self.problem, "sure": self._sure}
         own = {"written": self._written, "unshared": self._check.problem, "drills": self._drills.own()}
-        keys = {"keys": self._key_watch.own(), "unopened": self._key_watch.unopened[:1]}  # reports stay small
-        return {**state, **own, **keys, "encrypts": self._key_watch.encrypts, "has": self._entry_fetcher.has(view)}
+        keys = {
+            "keys": self._watch.own(),
+            "unopened": [*self._watch.survey.unopened.values()][:1],
+        }  # reports stay small
+        return {**state, **own, **keys, "encrypts": self._watch.encrypts, "has": self._entry_fetcher.has(view)}
 
     def hold(self, view: RaftView) -> Hold:
         """Return a Hold that protects the entries that are not archived yet from truncation.
@@ -227,7 +249,7 @@ class Archiver(NodePart):
     def _tick(self, view: RaftView) -> None:
         now = monotonic()
         self._first = view.first_index
-        self._key_watch.tick(self._applier.archive.name.hex() if self._applier.archive else None, self._others)
+        self._watch.tick(self._facts, self.archived, self._others)
         if view.role != "leader" or not view.established:
             self._follow(view)
             return
@@ -296,11 +318,12 @@ class Archiver(NodePart):
         needed = max(archive.begun, self._backed_up() + 1)
 
         def look() -> tuple[int, int | None, int | None]:
+            self._require_mounted(self._opened())
             if not self._key:
                 require_plain(self._opened(), remembered=(self._folder / NOTE).exists())
             # Use one listing for all steps, so that they agree even if another leader adds segments meanwhile.
             listed, rest = tee(newest_first(self._opened(), archive.name))
-            end = self._newest(archive, listed)
+            end = self._stored = self._newest(archive, listed)
             if end is None:
                 self._known = set()
                 return archive.begun - 1, None, None
@@ -318,6 +341,7 @@ class Archiver(NodePart):
                 return
             self._doubted = b""
             self._given_up = None
+            self._inspections += 1
             self._term = term
             self._name = archive.name
             self._sure = True
@@ -432,16 +456,20 @@ class Archiver(NodePart):
         more = entries[-1][0] < view.commit_index
         digests = self._digests
 
-        def ship() -> SegmentName | int:
+        def ship() -> SegmentName | int | None:
+            self._require_mounted(self._opened())
             name, data = encode_segment(archive.name, entries, digests)
             if key := self._key.loaded():
                 mark_key(self._opened(), archive.name, name.first, key.public_keys()[0])
             else:
                 require_plain(self._opened(), remembered=(self._folder / NOTE).exists(), thorough=False)
-            parted = self._keep(archive, name, data, key, view.commit_index)
-            return name if parted is None else parted
+            return self._keep(archive, name, data, key, view.commit_index)
 
-        def shipped(name: SegmentName | int) -> None:
+        def shipped(name: SegmentName | int | None) -> None:
+            if name is None:
+                logger.error("the newest segment of the archive %s has gone from the storage", archive.name.hex())
+                self._term = None
+                return
             if isinstance(name, int):
                 self._part(archive, name, view)
                 return
@@ -491,17 +519,22 @@ class Archiver(NodePart):
             return ()
         return entries if last == entries[-1][0] else self._driver.entries(first, last, ABORT_RECORD_BYTES)
 
-    def _keep(self, archive: Archive, name: SegmentName, data: bytes, key: KeyFile, committed: int) -> int | None:
-        """Upload a segment, read the segment back to verify the upload, and return None.
+    def _keep(
+        self, archive: Archive, name: SegmentName, data: bytes, key: KeyFile, committed: int
+    ) -> SegmentName | int | None:
+        """Upload a segment, read the segment back to verify the upload, and return its name.
 
         A partial file of the same name is replaced. If another database has written to the archive, nothing is
-        uploaded, and the result is the last index at which the archive matches this node's log.
+        uploaded, and the result is the last index at which the archive matches this node's log. If the segment before
+        it has gone, the result is None, and the archive's end must be found again.
         """
         store = self._opened()
         path = name.path(archive.name)
         recent = sorted(self._known)[-RECENT:]
         names = store.names(path.rpartition("/")[0], str(recent[0]) if len(recent) == RECENT else "")
         there = {found for each in names if (found := parse_name(each)) is not None}
+        if self._has_lost_newest(archive, name, there):
+            return None
         new = there - self._known - {name}
         if new:
             ordered = sorted(new, key=lambda each: each.last, reverse=True)
@@ -509,14 +542,22 @@ class Archiver(NodePart):
             if parted is not None:
                 return parted
         self._known = {*there, name}
-        if name in there:
-            if self._fetch(path) == data:
-                return None
-            store.delete(path)
-        store.write(path, io.BytesIO(key.encrypted(data)), lambda _: None)
-        if self._fetch(path) != data:
-            raise BadSegment(f"{path} is not what was written")
-        return None
+        if name not in there or self._fetch(path) != data:
+            if name in there:
+                store.delete(path)
+            store.write(path, io.BytesIO(key.encrypted(data)), lambda _: None)
+            if self._fetch(path) != data:
+                raise BadSegment(f"{path} is not what was written")
+        self._stored = name
+        return name
+
+    def _has_lost_newest(self, archive: Archive, name: SegmentName, there: set[SegmentName]) -> bool:
+        """Return whether the segment before ``name`` has gone. ``there`` has the newest in the folder of ``name``."""
+        stored = self._stored
+        if stored is None or stored.folder == name.folder:
+            return stored is not None and stored not in there
+        folder = stored.path(archive.name).rpartition("/")[0]
+        return str(stored) not in self._opened().names(folder, f"{stored.first:020d}")
 
     # Helpers ----------------------------------------------------------------------------------------------
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import io
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -44,12 +44,18 @@ def holds_encrypted(store: ArchiveStore, names: Iterable[str], *, thorough: bool
     """Return whether a store with these ``names`` has encrypted files. Only a ``thorough`` look reads segments."""
     if any(_MARK.fullmatch(name) or name.endswith((".sqlite3.age", ".sqlite3.gz.age")) for name in names):
         return True
-    for archive in archives_in(store) if thorough else ():
-        for name in islice(newest_first(store, archive), 2):  # the newest may be half written
-            with store.open(name.path(archive)) as file:
-                if file.read(len(MAGIC)) == MAGIC:
-                    return True
-    return False
+    # The newest segment may be half written.
+    return thorough and any(MAGIC in islice(_headers(store, archive), 2) for archive in archives_in(store))
+
+
+def _headers(store: ArchiveStore, archive: bytes) -> Iterator[bytes]:
+    """Yield the first bytes of those of an archive's newest segments that can be read."""
+    for name in islice(newest_first(store, archive), 8):
+        header = None
+        with suppress(Exception), store.open(name.path(archive)) as file:
+            header = file.read(len(MAGIC))
+        if header is not None:
+            yield header
 
 
 def require_plain(store: ArchiveStore, *, remembered: bool = False, thorough: bool = True) -> None:

@@ -1,15 +1,18 @@
-"""What each member reports: whether it can read the archive, its keys, and how its restore tests (drills) ended."""
+"""What each member reports: whether it can read the archive, its keys, what can be restored, and how drills ended."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from math import inf
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from ...common.clock import monotonic
 from ...common.encryption import KeyFile, UnusableKey
+from ..api import Survey
+from ..status_types import BackupStatus
 from ..telemetry.measures import read_last_backup
 from ..threads import Stopped, Worker
 from .archive_keys import NOTE, note_encryption
@@ -20,8 +23,10 @@ RETRY_SECONDS = 2.0
 """The first delay before a failed check is repeated. A check may fail just because the segment was pruned."""
 READ_INTERVAL_SECONDS = 5.0
 """The time for which the drills' outcomes are cached, and after which a read of the key's file counts as blocked."""
-SEARCH_INTERVAL_SECONDS = 3600.0
-"""The time between two searches for files that the keys cannot open. A new key or backup starts one at once."""
+SURVEY_INTERVAL_SECONDS = 3600.0
+"""The longest time between two surveys of the storage. A new key, backup or gap starts one at once."""
+FAULT_INTERVAL_SECONDS = 300.0
+"""The same, while the storage has a fault."""
 
 
 class StorageCheck:
@@ -73,23 +78,40 @@ class StorageCheck:
             self._due = monotonic() + CHECK_INTERVAL_SECONDS
 
 
-class KeyWatch:
-    """This machine's public keys, and the kept files that they cannot open. Only the ``worker`` reads files.
+class ArchiveFacts(NamedTuple):
+    """What a survey depends on. ``inspections`` counts how often this node has searched for the archive's end."""
+
+    name: str | None
+    last_backup: BackupStatus | None
+    edits: tuple[int, ...]
+    gap: int | None
+    inspections: int
+
+
+class StorageWatch:
+    """This machine's public keys, and its last survey of the storage. Only the ``worker`` reads files.
 
     ``encrypts`` says whether the site has ever encrypted. The members tell each other, so that a newcomer knows too.
     """
 
-    def __init__(self, worker: Worker, key: KeyFile, search: Callable[[], list[str]], folder: Path) -> None:
+    def __init__(
+        self,
+        worker: Worker,
+        key: KeyFile,
+        survey: Callable[[BackupStatus | None, Sequence[int]], Survey],
+        folder: Path,
+    ) -> None:
         self.worker = worker
         self._key = key
-        self._search = search
+        self._survey = survey
         self._folder = folder
         self._due = 0.0
-        self._search_due = 0.0
+        self._survey_due = 0.0
+        self._pause = 0.0
         self._reading_since = -inf if key else inf
-        self._searched: object = None
+        self._surveyed: object = None
         self._keys: list[str] | str = []
-        self.unopened: list[str] = []
+        self._found: tuple[Survey, ArchiveFacts | None, int | None] = Survey([], [], {}), None, None
         self.encrypts = False
 
     def own(self) -> list[str] | str:
@@ -97,14 +119,35 @@ class KeyWatch:
         blocks = monotonic() - self._reading_since > READ_INTERVAL_SECONDS
         return f"it is still waiting to read the backup key {self._key.path}" if blocks else self._keys
 
-    def tick(self, archive: str | None, others: Callable[[], Mapping[str, Mapping[str, Any]]]) -> None:
+    @property
+    def survey(self) -> Survey:
+        """The last survey."""
+        return self._found[0]
+
+    def restorable(self, facts: ArchiveFacts, archived: int | None) -> list[tuple[int, int]]:
+        """Return the ranges of the last survey. One that reached the archive's end has grown with it."""
+        survey, facts_then, archived_then = self._found
+        spans = survey.restorable
+        if not spans or facts_then is None or facts != facts_then._replace(last_backup=facts.last_backup):
+            return []
+        first, last = spans[-1]
+        has_grown = archived_then is not None and last >= archived_then and last >= max(facts.edits, default=0)
+        return [*spans[:-1], (first, max(last, archived or 0) if has_grown else last)]
+
+    def tick(
+        self,
+        facts: Callable[[], ArchiveFacts],
+        archived: int | None,
+        others: Callable[[], Mapping[str, Mapping[str, Any]]],
+    ) -> None:
         """Start a look, if one is due. ``others()`` has the members' reports. The archiver names a failed storage."""
         if monotonic() >= self._due:
             told = any(report.get("encrypts") for report in others().values())
             self._due = inf
-            self.worker.run(lambda: self._look(archive, told=told), lambda _: setattr(self, "_due", monotonic() + 1))
+            look = partial(self._look, facts(), archived, told=told)
+            self.worker.run(look, lambda _: setattr(self, "_due", monotonic() + 1))
 
-    def _look(self, archive: str | None, *, told: bool) -> None:
+    def _look(self, facts: ArchiveFacts, archived: int | None, *, told: bool) -> None:
         self._reading_since = min(self._reading_since, began := monotonic())
         try:
             self._keys = self._key.public_keys()
@@ -114,13 +157,19 @@ class KeyWatch:
         if told or (self._keys and isinstance(self._keys, list)):
             note_encryption(self._folder)
         self.encrypts = (self._folder / NOTE).exists()
-        state = self._keys, archive, read_last_backup(self._folder)
-        if state != self._searched or began > self._search_due:
-            self._searched = state
-            self._search_due = began + CHECK_INTERVAL_SECONDS
-            self.unopened = self._search()
-            # A warning should end soon after its files are removed, but a large storage takes long to search.
-            self._search_due = began + (3 + 20 * (monotonic() - began) if self.unopened else SEARCH_INTERVAL_SECONDS)
+        state = self._keys, facts, read_last_backup(self._folder)
+        if state != self._surveyed:
+            self._surveyed = state
+            self._pause = 0.0
+        elif began <= self._survey_due:
+            return
+        self._survey_due = began + CHECK_INTERVAL_SECONDS
+        survey = self._survey(facts.last_backup, facts.edits)
+        self._found = survey, facts, archived
+        # A pruning follows a backup, and a warning should end soon after its cause. But a large storage takes long.
+        longest = FAULT_INTERVAL_SECONDS if survey.faults else SURVEY_INTERVAL_SECONDS
+        self._pause = max(3 + 20 * (monotonic() - began), 0 if survey.unopened else min(4 * self._pause, longest))
+        self._survey_due = began + self._pause
 
 
 class Drills:

@@ -15,6 +15,10 @@ from .admission import ADDRESS, CLUSTER, RENAMED, REPLACES, UNLOGGED, forget_adm
 _DECIDED = "decided"
 """The metadata key for the index of the entry in which `raft recover` forces a request to fail."""
 
+EDITS = "edits"
+"""The key under which the log keeps the earlier results of :func:`edits_of`."""
+EDITS_KEPT = 64
+
 
 def is_sole_member(log: RaftLog) -> bool:
     """Return whether the log's owner is the only member, under whatever address."""
@@ -49,8 +53,16 @@ def note_unlogged(log: RaftLog, index: int) -> None:
     # A log's first entry stands for all earlier history. The second entry is the first that a follower receives.
     unlogged = max(index - 1, 1) if index else 0
     if unlogged > int(log.get_meta(UNLOGGED) or 0):
+        log.set_meta(EDITS, b" ".join(b"%d" % each for each in edits_of(log)[-EDITS_KEPT:]))
         log.set_meta(UNLOGGED, b"%d" % unlogged)
         log.sync()
+
+
+def edits_of(log: RaftLog) -> tuple[int, ...]:
+    """Return the log index after each of the last changes that :func:`note_unlogged` has recorded."""
+    earlier = map(int, (log.get_meta(EDITS) or b"").split())
+    last = log.get_meta(UNLOGGED)
+    return (*earlier, int(last) + 2) if last else ()
 
 
 def leads_to_all(log: RaftLog) -> bool:

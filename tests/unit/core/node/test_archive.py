@@ -140,7 +140,7 @@ class Member:
     """An archiver whose jobs run when they are asked for. This stands in for its driver and its applier."""
 
     abort_records = ()
-    logged_from = 0
+    edits = ()
     config = SimpleNamespace(address="me", log=Path("/nonexistent/log"))
 
     def __init__(self, store: MemoryStore, log: FakeLog, key: KeyFile = NO_KEY) -> None:
