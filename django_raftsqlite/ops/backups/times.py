@@ -11,6 +11,8 @@ EXAMPLES = 'such as 2026-11-20T14:03:00Z, 2026-11-20T15:03+01:00, "2026-11-20 14
 _EPOCH = datetime.fromtimestamp(0, UTC)
 _SECONDS = {"s": 1, "sec": 1, "second": 1, "m": 60, "min": 60, "minute": 60, "h": 3600, "hour": 3600}
 _SECONDS |= {"d": 86400, "day": 86400, "w": 604800, "week": 604800}
+_CLOCK_AND_OFFSET = re.compile(r"[\d-]+[T ]\d\d:?\d\d(:?\d\d([.,]\d+)?)? ?(Z|UTC|[+-]\d\d(:?\d\d)?)")
+"""What a time may look like. ``fromisoformat()`` also reads "14.03" and "14-03", as other times than are meant."""
 
 
 def parse_duration(text: str) -> timedelta:
@@ -31,6 +33,8 @@ def parse_recovery_target(text: str) -> datetime:
         moment = datetime.fromisoformat(words.replace(" UTC", "Z"))
         if moment.tzinfo is None:
             raise ValueError("it has no offset")
+        if not _CLOCK_AND_OFFSET.fullmatch(words):
+            raise ValueError("its time of day is not written as 14:03 or 14:03:00")
     except (ValueError, OverflowError) as error:
         raise ValueError(f"{text!r} is not an exact time: {error}. Use a time {EXAMPLES}") from None
     return moment
