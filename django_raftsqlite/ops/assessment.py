@@ -20,6 +20,7 @@ from ..backend.configuration.following import ENGINE
 from ..backend.migrating.advice import OPTION
 from ..backend.migrating.trial import temporary_databases
 from ..backend.postgresql.collation.names import meaning_of
+from ..backend.postgresql.table import CONTRIB, Mark
 from ..core.common.interruptions import raise_if_interruption
 from .assessing import comparisons, raw_sql, sources
 from .assessing.comparisons import Guards, Unused
@@ -198,11 +199,7 @@ def _expressions(source: sources.Source, connection: Any) -> Iterator[Finding]:
 
 
 def _refused_expressions() -> set[str]:
-    with suppress(ImportError):  # without psycopg, the project cannot import them either
-        from ..backend.postgresql.contrib.others import REFUSED  # noqa: PLC0415
-
-        return {each.__name__ for each in REFUSED}
-    return set()
+    return {name for name, row in CONTRIB.items() if row is not None and row.only is Mark.REFUSE}
 
 
 def _label(migration: Path) -> str:

@@ -157,20 +157,10 @@ def test_sqlites_own_json_functions_may_subtract(databases):
 
 
 def test_sql_that_may_mean_something_else_here_warns_once(databases, caplog):
-    class Half(Func):
-        function = "ABS"
+    class Quarter(Func):
+        template = "CAST(%(expressions)s AS REAL) / 4"
 
-        def as_postgresql(self, compiler, connection):
-            return self.as_sql(compiler, connection, template="(%(expressions)s / 2.0)")
-
-    class Portable(Half):
-        as_sqlite = Half.as_postgresql
-
-    class Quarter(RawSQL):
-        pass
-
-    columns = [Half("n"), Portable("n"), Cents("price"), Quarter("price / 4", (), models.DecimalField())]
+    columns = [Cents("price"), Quarter("price")]
     databases.answers(lambda: [Article.objects.values_list(*columns) for _ in range(2)], Article)
-    first, second = (each.message for each in caplog.records if each.name == "django_raftsqlite.postgresql")
-    assert "Half has as_postgresql()" in first
-    assert "Quarter has / and decimals" in second
+    (message,) = (each.message for each in caplog.records if each.name == "django_raftsqlite.postgresql")
+    assert "Quarter has / and decimals" in message

@@ -4,8 +4,9 @@ Everything happens where Django writes SQL. Such an alias has its own features, 
 compilers, of which the SQLite setup borrows a few parts; see ``lossless``. A library's own compiler gets the
 translations too.
 
-- ``translations`` is the table that maps a class of expression or lookup to the function that writes its SQL.
-- ``expressions`` fills that table for ``django.db.models``, and ``contrib`` for ``django.contrib.postgres``.
+- ``table`` marks each operation "translate", "same" or "refuse" for each type, and ``marks`` applies it to a node.
+- ``translations`` maps a class of expression or lookup to the functions that write its SQL.
+- ``expressions`` has those functions for ``django.db.models``, and ``contrib`` for ``django.contrib.postgres``.
 - ``raw`` gives raw SQL the ORM's values, patterns and orders, and refuses what SQLite would compute in another way.
 - ``containers`` stores and reads JSON and arrays.
 - ``compiler``, ``features``, ``operations`` and ``schema`` are the alias's counterparts of Django's modules.

@@ -1,4 +1,4 @@
-"""The SQL compilers, which look each node up in the table of translations before they ask Django."""
+"""The SQL compilers, which treat each node as the table of types and operations says."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from django.db.models.sql.where import WhereNode
 
 from ...core.common.properties import cached_property
 from .. import compiler as plain_compiler
-from . import distinct
+from . import distinct, marks
 from .assignment import assigned, bound
 from .collation.queries import SortingByKeys
 from .containers import is_array
-from .expressions import own_sql, search, types
+from .expressions import types
 from .expressions.by_value import GroupingByValue
 from .expressions.calls import djangos_field
 from .expressions.memo import memo, with_memo
@@ -31,7 +31,7 @@ from .inverted.narrowing import Narrowing
 from .semi_joins import with_semi_joins
 from .shared_compilers import AggregatingExactly, KnowingForms, SelectingExactly, Updating
 from .shortcuts import Shortcut
-from .translations import Sql, is_customized, translations_of, writes_own_sql
+from .translations import Sql
 
 _EQUALITIES = frozenset((Exact, IntegerFieldExact, RelatedExact))
 
@@ -56,15 +56,10 @@ class Translating(KnowingForms, Narrowing, plain_compiler.WithinLimits):
             if (indexed := with_index_terms(node, self)) is not node and self.takes(Shortcut.INDEX_TERMS):
                 node = indexed
             node = self.narrowed(node)
-        own_sql.warn_of_ignored_method(node.__class__)
-        translations = translations_of(node.__class__)
-        if translations and not is_customized(node):
-            for translation in translations:
-                if (found := translation(node, self)) is not None:
-                    return found[0], plain_compiler.Parameters(found[1])
-        if writes_own_sql(node) and (found := own_sql.translation(node, self)) is not None:
-            return found[0], plain_compiler.Parameters(found[1])
-        return search.plain_call(node, self) or super().compile(node)
+        for translation in marks.translations(node, self):
+            if (found := translation(node, self)) is not None:
+                return found[0], plain_compiler.Parameters(found[1])
+        return super().compile(node)
 
     def get_converters(self, expressions: Any) -> Any:
         converters = super().get_converters(expressions)

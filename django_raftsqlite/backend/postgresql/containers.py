@@ -72,6 +72,15 @@ def is_container(field: Any) -> bool:
     return type(field) not in SIMPLE_FIELDS and (is_json(field) or is_array(field))
 
 
+def kind_of(expression: Any) -> str:
+    """Return the kind of an expression's type. Unlike :func:`type_of`, this knows arrays."""
+    if type(expression) is Col and (kind := type_of_field(expression.output_field).kind) != "other":
+        return kind
+    if is_container(field := field_of(expression)):
+        return "json" if is_json(field) else "array"
+    return type_of(expression).kind
+
+
 def element_field(field: Any) -> Any:
     """Return the field of an array's innermost elements, or the field itself if it is no array."""
     field = column_field(field)

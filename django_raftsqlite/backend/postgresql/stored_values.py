@@ -18,7 +18,6 @@ from uuid import UUID
 
 from django.db import DataError, IntegrityError
 from django.db.backends.utils import strip_quotes
-from django.utils.dateparse import parse_date, parse_datetime, parse_time
 
 from ...core.common.properties import cached_property
 from ...core.sqlite.text import folded, names, quoted
@@ -30,19 +29,13 @@ from .assignment import assigned, bound
 from .containers import computed, element_type, is_array
 from .expressions.casts import within
 from .expressions.types import column_field, type_of_field
+from .table import KINDS, SWITCH, Mark
 
 ROWS_PER_WRITE = 500
 NAMED_ROWS = 10
 """The most rows that are named for one column or constraint."""
 
-_PARSERS: dict[str, Any] = {
-    "date": parse_date,
-    "datetime": parse_datetime,
-    "time": parse_time,
-    "duration": lambda number: timedelta(microseconds=number),
-    "uuid": UUID,
-    "json": json.loads,
-}
+_PARSERS = {name: kind.parse for name, kind in KINDS.items() if kind.parse}
 _UNFIT = (DataError, ValueError, TypeError, ArithmeticError, RecursionError)
 _STRING_OR_EXPONENT = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|(?<![\d.])([\d.]+e\+\d{2,3})\b')
 _VIRTUAL_TABLES = "SELECT lower(name) FROM sqlite_schema WHERE sql LIKE 'CREATE VIRTUAL%'"
@@ -117,7 +110,7 @@ class Values:
 
     def _may_differ(self) -> bool:
         if self._is_on:
-            return self._kind not in {"float", "boolean", "binary"}
+            return SWITCH.marks.get(self._kind) is not Mark.SAME
         # A switch that did not finish has left JSON in the other form, too.
         return self._kind == "json" or (self._kind == "numeric" and self._former == "postgresql")
 

@@ -1,4 +1,4 @@
-"""The table that maps a class of expression or lookup to the function that writes its SQL."""
+"""The functions that write the SQL of each class of expression or lookup, where :mod:`.table` asks for one."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ Sql: TypeAlias = tuple[str, Sequence[Any]]
 """SQL in Django's "format" style, and its parameters."""
 
 Translation: TypeAlias = Callable[[Any, Any], "Sql | None"]
-"""A function of a node and a compiler that returns the node's SQL, or None to leave the node to Django."""
+"""A function of a node and a compiler that returns the node's SQL, or None to leave it to the next one."""
 
 ORDER: Final = (
     # JSON and arrays come first, because the translations of scalars would take their stored text for text.
@@ -41,10 +41,13 @@ ORDER: Final = (
     "contrib.arrays",
     "contrib.search",
     "contrib.others",
+    # This one names the operations that may keep Django's SQL.
+    "expressions.unchanged",
 )
 """The modules with translations. A node gets the SQL of the first translation that returns any.
 
 The translations of a class are tried before those of its bases, and within one class in the order of this list.
+Those of the last module come after all others.
 """
 
 _table: dict[type, list[Translation]] = {}
@@ -55,7 +58,7 @@ def _place_in_order(translation: Translation) -> int:
 
 
 def translates(*classes: type) -> Callable[[Translation], Translation]:
-    """Enter the decorated function into the table, for these classes and their subclasses."""
+    """Register the decorated function for these classes and their subclasses."""
 
     def enter(translation: Translation) -> Translation:
         for each in classes:
@@ -99,4 +102,5 @@ def translations_of(node_class: type) -> tuple[Translation, ...]:
     for module in ORDER:
         if needs_contrib or not module.startswith("contrib."):
             import_module(f"{__package__}.{module}")
-    return tuple(dict.fromkeys(each for base in stock_bases(node_class) for each in _table.get(base, ())))
+    found = dict.fromkeys(each for base in stock_bases(node_class) for each in _table.get(base, ()))
+    return tuple(sorted(found, key=lambda each: _place_in_order(each) == len(ORDER) - 1))

@@ -15,7 +15,9 @@ from uuid import UUID
 from ...backend.functions import arrays, decimals
 from ...backend.functions import json as jsonb
 from ...backend.postgresql.containers import element_type, is_array, is_json
+from ...backend.postgresql.expressions.types import NUMBERS
 from ...backend.postgresql.expressions.wide_decimals import shortened
+from ...backend.postgresql.table import COPY, KINDS, Mark
 
 Convert = Callable[[Any], Any]
 
@@ -24,13 +26,7 @@ SQLITE_DIGITS = Context(prec=15)
 _ALL_DIGITS = Context(prec=MAX_PREC)
 _MICROSECOND = timedelta(microseconds=1)
 _INTERVAL = re.compile(r"(?:(\S+) years? ?)?(?:(\S+) mons? ?)?(?:(\S+) days? ?)?(?:([+-]?)(\d+):(\d+):([\d.]+))?")
-_FAMILIES = {
-    "number": "smallint integer int bigint smallserial serial bigserial numeric decimal real double float",
-    "text": "text varchar char character citext",
-    "json": "json jsonb",
-    **{name: name for name in ("boolean", "bytea", "date", "time", "timestamp", "interval", "uuid")},
-}
-_FAMILY_OF = {name: family for family, names in _FAMILIES.items() for name in names.split()}
+_KIND_OF = {column: name for name, kind in KINDS.items() for column in kind.columns.split()}
 _JSON = json.JSONDecoder(parse_float=Decimal, object_hook=lambda found: dict(sorted(found.items())))
 
 
@@ -58,30 +54,35 @@ def stored_type(field_type: str, column_type: str) -> str | None:
     declared = _family(field_type)
     actual = _family(column_type)
     if declared == "text":
-        return "text" if actual in {"text", "number", "uuid", "json", None} else None
-    if declared not in {actual, None}:
+        return "text" if actual in {"text", "number", "uuid", "json", "inet", None} else None
+    if declared not in {actual, "inet", None}:
         return None
     return field_type if field_type.startswith("numeric") else column_type
 
 
+def _kind(postgresql_type: str) -> str | None:
+    return "array" if postgresql_type.endswith("]") else _KIND_OF.get(re.split(r"\W", postgresql_type.lower())[0])
+
+
 def _family(postgresql_type: str) -> str | None:
-    return "array" if postgresql_type.endswith("]") else _FAMILY_OF.get(re.split(r"\W", postgresql_type.lower())[0])
+    return "number" if (kind := _kind(postgresql_type)) in NUMBERS else kind
 
 
 def codec_for(postgresql_type: str, zone: tzinfo | None) -> Codec:
     """Return the codec for a type. ``zone`` is the connection's time zone, or None without ``USE_TZ``."""
-    name, *sizes = re.findall(r"\w+", postgresql_type)
-    if postgresql_type.endswith("]"):
+    kind = _kind(postgresql_type)
+    if kind is None or COPY.marks[kind] is Mark.SAME:
         return Codec()
-    if name == "numeric":
+    if kind == "numeric":
+        _, *sizes = re.findall(r"\w+", postgresql_type)
         step = Decimal(f"1e-{sizes[1]}") if len(sizes) > 1 else None
         return Codec(lambda value: _read_decimal(value, step), _store_decimal, _ALL_DIGITS.normalize)
-    if name == "timestamp":
+    if kind == "datetime":
         return Codec(
             lambda text: _read_datetime(text, zone),
             lambda value: str(value.astimezone(zone).replace(tzinfo=None) if zone else value),
         )
-    return _CODECS.get(name, Codec())
+    return _CODECS[kind]
 
 
 def _read_decimal(value: float | str, step: Decimal | None) -> Decimal:
@@ -140,16 +141,16 @@ def _store_json(text: str) -> str:
 
 _CODECS = {
     "boolean": Codec(lambda value: int(value) if isinstance(value, bool) else value),
-    "bytea": Codec(lambda value: bytes(memoryview(value))),
-    "double": Codec(float),
-    "real": Codec(float),
+    "binary": Codec(lambda value: bytes(memoryview(value))),
+    "float": Codec(float),
     "date": Codec(date.fromisoformat, str),
     "time": Codec(time.fromisoformat, str),
-    "interval": Codec(_read_interval, lambda value: value // _MICROSECOND, repr),
+    "duration": Codec(_read_interval, lambda value: value // _MICROSECOND, repr),
     "text": Codec(lambda value: value if isinstance(value, str | bytes) else str(value)),
     "inet": Codec(lambda text: str(IPv6Address(text)) if re.fullmatch(r"::[\d.]+", str(text)) else text),
     "uuid": Codec(lambda text: UUID(str(text)).hex),
-    "jsonb": Codec(None, _store_json, lambda text: [_JSON.decode(text)]),  # the list tells JSON's null from NULL
+    "array": Codec(),  # its form depends on the field; see codec_of()
+    "json": Codec(None, _store_json, lambda text: [_JSON.decode(text)]),  # the list tells JSON's null from NULL
 }
 
 

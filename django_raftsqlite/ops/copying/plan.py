@@ -10,7 +10,7 @@ from django.db import connections, router
 from django.db.backends.utils import strip_quotes, truncate_name
 
 from ...backend.migrating.watches import POSITIONS
-from ...backend.postgresql.expressions.types import column_field
+from ...backend.postgresql.expressions.types import column_field, type_of_field
 from ...backend.postgresql.marker import MARKER
 from .codecs import SEARCH_VECTOR, Codec, codec_for, codec_of, is_compatible, stored_type
 from .engines import CopyFailed, Engine
@@ -105,11 +105,17 @@ class Plan:
         for side, column_type in zip(sides, (old_type, new_type), strict=True):
             if side.vendor == "postgresql":
                 kind = _stored_type(field, side, column_type)
-        if field and any(map(is_compatible, sides)):
+        if field and (any(map(is_compatible, sides)) or _leaves_exact_lookups(field, *sides)):
             special = [codec_of(column_field(field), each) for each in sides]
             if None not in special:
                 return list(filter(None, special))
         return [codec_for(kind, each.timezone) if kind else Codec() for each in sides]
+
+
+def _leaves_exact_lookups(field: Any, source: Any, target: Any) -> bool:
+    """Return whether a decimal goes to Django's SQLite backend. Only ours finds a value with too many places."""
+    leaves = hasattr(source, "compatibility") and not hasattr(target, "compatibility") and target.vendor == "sqlite"
+    return leaves and type_of_field(field).kind == "numeric"
 
 
 def _stored_type(field: Any, connection: Any, column_type: str) -> str:

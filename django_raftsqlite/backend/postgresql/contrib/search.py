@@ -12,13 +12,18 @@ from django.db.models.expressions import Col
 
 from ...functions.search import headlines, queries
 from ..expressions.casts import as_text
-from ..expressions.search import call_by_name, cast, computed, configured, constant, operand, to_tsvector
+from ..expressions.search import call_by_name, cast, computed, configured, constant, operand, plain_call, to_tsvector
 from ..expressions.sql import argument, call, fill, joined
 from ..translations import Sql, translates
 
 _MAX_TERMS: Final = 16
 """The most terms that SQLite looks for in a stored vector, before or instead of a call of Python."""
 _PLAIN_LEXEME: Final = re.compile(r"[^ :'\\*?\[]{1,100}")
+
+
+@translates(search.SearchRank, search.TrigramBase, search.TrigramWordBase, lookups.Unaccent)
+def _call(node: Any, compiler: Any) -> Sql | None:
+    return plain_call(node, compiler)
 
 
 @translates(search.SearchConfig)

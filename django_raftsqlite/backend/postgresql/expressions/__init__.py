@@ -11,10 +11,12 @@
 - ``search`` holds the functions of full-text search and trigrams, and ``float4`` the type of their results.
 - ``comparisons`` compares and sorts, and checks that a subquery gives one value.
 - ``own_sql`` handles a project's own expressions, and ``formulas`` reads their arithmetic.
+- ``own_text`` refuses those that spell a value otherwise than PostgreSQL.
 - ``calls`` finds their calls of functions such as `array_append`, and ``everyday`` prepares the arguments.
 - ``json`` holds the keys and lookups of JSON.
 - For JSON and arrays, ``containers`` converts and ``by_value`` compares.
 - ``collecting`` holds the aggregates that SQLite lacks, such as ``ArrayAgg``.
+- ``unchanged`` names the operations that keep Django's SQL where no translation takes them.
 """
 
 from . import times  # noqa: F401 - it adds to the exact forms of decimals, which converters read too

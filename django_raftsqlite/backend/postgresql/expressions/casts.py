@@ -10,6 +10,7 @@ from django.db.models import functions
 from django.db.models.expressions import CombinedExpression, TemporalSubtraction
 
 from ...functions.numbers import INTEGER_NAMES
+from ..table import AS_TEXT, Mark
 from ..translations import Sql, translates
 from . import decimals, quick_decimals, types
 from .float4 import is_real
@@ -55,7 +56,7 @@ def as_text(node: Any, compiler: Any) -> Sql:
         return fill(f"pg1_duration_text({{0}}, {is_difference(node):d})", sql)
     if kind == "datetime":
         return fill("pg1_text('datetime', {0}, {1})", sql, ("%s", [compiler.connection.timezone_name]))
-    if kind in {"float", "timestamp", "time", "uuid", "inet", "binary"}:
+    if AS_TEXT.marks.get(kind) is Mark.TRANSLATE:
         return fill(f"pg1_text('{kind}', {{0}})", sql)
     return sql
 

@@ -17,7 +17,7 @@ from ..translations import Sql, translates
 from .by_value import collated
 from .containers import element
 from .json import to_json
-from .sql import NO_COLLATION, Rewritten, argument, fill, refusal, replaced
+from .sql import NO_COLLATION, Rewritten, argument, by_django, fill, refusal, replaced
 
 _FUNCTIONS: Final = {"ARRAY_AGG", "JSONB_AGG", "STRING_AGG", "BOOL_AND", "BOOL_OR", "BIT_AND", "BIT_OR", "BIT_XOR"}
 _NOTHING: Final[Sql] = ("", [])
@@ -69,6 +69,12 @@ def _filter(node: Any, compiler: Any) -> Sql:
         return _NOTHING
     except EmptyResultSet:
         return " FILTER (WHERE 0)", []
+
+
+@translates(Aggregate)
+def _any_value(node: Any, compiler: Any) -> Sql | None:
+    """Choose a value that is not NULL. Django's function for SQLite takes the first row's."""
+    return by_django(replaced(node, function="MIN"), compiler) if node.function == "ANY_VALUE" else None
 
 
 @translates(Aggregate, Max, Min, Window)

@@ -14,7 +14,7 @@ from typing import Any
 from django.db.models import Case, ExpressionWrapper, JSONField, Subquery, Value, lookups
 from django.db.models.expressions import Col, DatabaseDefault, Ref
 from django.db.models.fields import json as keys
-from django.db.models.functions import Coalesce, JSONArray, JSONObject, NullIf
+from django.db.models.functions import Cast, Coalesce, JSONArray, JSONObject, NullIf
 from django.db.models.sql import Query
 
 from ....core.sqlite.text import masked
@@ -23,7 +23,7 @@ from ..containers import computed, element_type, field_of, is_array, is_json, st
 from ..translations import Sql, translates, writes_own_sql
 from .casts import as_text
 from .sql import argument, call, fill, joined, ordinary
-from .types import selected, type_of
+from .types import MOMENTS, NUMBERS, selected, type_of, type_of_field
 
 SPACED = "replace(replace(json_pretty({0}, ''), ',' || char(10), ', '), char(10), '')"
 """The template that adds the spaces of PostgreSQL's text to a canonical text."""
@@ -224,7 +224,15 @@ def to_json(node: Any, compiler: Any) -> Sql:
 
 @translates(JSONArray)
 def _array(node: Any, compiler: Any) -> Sql:
-    return call("json_array", *(to_json(each, compiler) for each in node.source_expressions))
+    return call("json_array", *(to_json(_as_declared(each), compiler) for each in node.source_expressions))
+
+
+def _as_declared(node: Any) -> Any:
+    """Return an element of a JSONArray with the cast to its ``output_field`` that Django writes for PostgreSQL."""
+    field = field_of(node)
+    kinds = {type_of(node).kind, type_of_field(field).kind}
+    differs = len(kinds) > 1 and (kinds <= {*MOMENTS} or kinds <= {*NUMBERS})
+    return Cast(node, field) if differs else node
 
 
 @translates(JSONObject)

@@ -127,19 +127,3 @@ def _warn_of_floats(name: str, operation: str) -> None:
         name,
         operation,
     )
-
-
-@lru_cache(maxsize=4096)
-def warn_of_ignored_method(node_class: type) -> None:
-    """Log a warning, once, if a project's class has SQL for PostgreSQL, but none for SQLite."""
-
-    def has_own(name: str) -> bool:
-        return hasattr(node_class, name) and not formulas.is_djangos(getattr(node_class, name))
-
-    if has_own("as_postgresql") and not has_own("as_sqlite"):
-        logger.warning(
-            '%s.%s has as_postgresql(), which is not called, because the vendor is "sqlite". Its answers can differ '
-            "from PostgreSQL's. Add a method as_sqlite() that computes the same.",
-            node_class.__module__,
-            node_class.__qualname__,
-        )

@@ -121,6 +121,8 @@ def _replace(node: Any, compiler: Any) -> Sql | None:
 def _concatenation(node: Any, compiler: Any) -> Sql | None:
     if not isinstance(node, functions.ConcatPair) and (node.connector != "||" or type_of(node) != types.TEXT):
         return None
+    if not isinstance(node, functions.ConcatPair) and "binary" in {type_of(node.lhs).kind, type_of(node.rhs).kind}:
+        return None  # PostgreSQL joins bytes
     copy = node.copy()
     copy.set_source_expressions(
         [Rewritten(each, as_text, models.TextField()) for each in node.get_source_expressions()]

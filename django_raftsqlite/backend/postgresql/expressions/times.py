@@ -13,10 +13,10 @@ from django.db.models.functions.datetime import TruncBase
 from ...functions.times import DAY, SECOND
 from ..translations import Sql, translates, writes_own_sql
 from . import quick_times, types, units
-from .casts import as_float, float_as_integer, is_difference
+from .casts import as_float, coerced, float_as_integer, is_difference
 from .decimals import EXACT_FORMS
 from .rewriting import may_repeat, rewritten
-from .sql import Rewritten, by_django, call, fill, is_repeatable, ordinary, over, refusal
+from .sql import Rewritten, by_django, call, fill, is_repeatable, ordinary, over, refusal, replaced
 from .types import DURATION, MOMENTS, type_of
 
 _CONVERT: Final = "Convert one operand, or compute the value in Python."
@@ -127,6 +127,9 @@ def _part(node: Any, compiler: Any) -> Sql | None:
             signed = is_difference(node.lhs)
             quick = rewritten(node, compiler, partial(quick_times.duration_part, signed=signed))
             return quick or fill(f"pg1_duration_part('{name}', {{0}}, {signed:d})", ordinary(node.lhs, compiler))
+    if isinstance(node, functions.TruncDate) and type_of(node.lhs).kind == "date":
+        midnight = Rewritten(coerced(node.lhs, types.Type("datetime")), ordinary, models.DateTimeField())
+        return by_django(replaced(node, source_expressions=[midnight]), compiler)
     copy = node.copy()
     if (local := _local_time(node, compiler)) is not None:
         copy.tzinfo = compiler.connection.timezone

@@ -22,6 +22,7 @@ from django.db.models.functions.window import LagLeadFunction
 from django.db.models.sql import Query
 
 from ...functions.decimals import checked, places_of
+from ..table import KINDS
 from ..translations import is_customized, stock_bases, writes_own_sql
 from . import calls, formulas
 from .dialects import dialect
@@ -31,8 +32,8 @@ from .memo import memoized
 class Type(NamedTuple):
     """A type of PostgreSQL.
 
-    - ``kind`` is a value of :data:`_KINDS`, or "timestamp" for a datetime without a time zone, or "unknown" for NULL
-      and for a string literal, which take the type that their context needs. Any other type is "other".
+    - ``kind`` is a key of the table's ``KINDS``, or "unknown" for NULL and for a string literal, which take the type
+      that their context needs. Any other type is "other", and so is an array.
     - ``places`` is the number of digits after the point, or None if that number varies from row to row.
     - ``bits`` is the size of an integer.
     """
@@ -51,16 +52,16 @@ NUMBERS: Final = ("integer", "numeric", "float")
 MOMENTS: Final = ("date", "timestamp", "datetime")
 """In each of these two lists, a value converts implicitly to any later kind."""
 
-_KINDS: Final = {
-    **dict.fromkeys(("SmallIntegerField", "PositiveSmallIntegerField", "SmallAutoField"), SMALLINT),
-    **dict.fromkeys(("IntegerField", "PositiveIntegerField", "AutoField"), INTEGER),
-    **dict.fromkeys(("BigIntegerField", "PositiveBigIntegerField", "BigAutoField"), BIGINT),
-    **dict.fromkeys(("CharField", "TextField", "SlugField", "FileField", "FilePathField"), TEXT),
-    **{f"{name}Field": Type(name.lower()) for name in ("Float", "Boolean", "Binary", "UUID", "JSON")},
-    **{f"{name}Field": Type(name.lower()) for name in ("Date", "DateTime", "Time", "Duration")},
-    "GenericIPAddressField": Type("inet"),
-    "DecimalField": NUMERIC,
-}
+_SIZES: Final = {"Small": SMALLINT, "Big": BIGINT}
+
+
+def _sized(kind: str, field: str) -> Type:
+    if kind != "integer":
+        return Type(kind)
+    return next((size for word, size in _SIZES.items() if word in field), INTEGER)
+
+
+_KINDS: Final = {field: _sized(kind, field) for kind, row in KINDS.items() for field in row.fields.split()}
 SIMPLE_FIELDS: Final[dict[type, Type]] = {
     **{getattr(models, name): found for name, found in _KINDS.items() if found.kind not in {"numeric", "json"}},
     **dict.fromkeys((models.EmailField, models.URLField), TEXT),
@@ -90,7 +91,7 @@ def type_of_field(field: Any) -> Type:
         return OTHER
     field = column_field(field)
     found = _KINDS.get(field.get_internal_type(), OTHER)
-    return Type("numeric", getattr(field, "decimal_places", None)) if found is NUMERIC else found
+    return Type("numeric", getattr(field, "decimal_places", None)) if found == NUMERIC else found
 
 
 def declared_field(node: Any) -> Any:
