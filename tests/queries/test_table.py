@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
+import django
 import pytest
 from django.db import NotSupportedError, ProgrammingError, models
 from django.db.models import F, Func, Value
 from django.db.models.functions import Abs, Length, Lower, Round, Upper
+from django.db.models.sql import Query
 
 from django_raftsqlite.backend.postgresql import marks, table
 from django_raftsqlite.backend.postgresql.table import KINDS, OPERATIONS, Mark
@@ -90,7 +92,8 @@ def test_each_cell_agrees_with_postgresql(runner: Runner, monkeypatch: Any, oper
     if "{0}" not in operation.sample:
         outcome = _outcome(runner, operation.query())
         assert outcome.kind == EQUAL or not is_known, runner.describe(outcome)
-    assert operation.node_class in asked
+    is_replaced = operation.node_class is models.Subquery and django.VERSION >= (6, 0)  # by its query
+    assert (Query if is_replaced else operation.node_class) in asked
 
 
 @pytest.mark.parametrize("template", ["CAST(%(expressions)s AS TEXT)", "'#' || %(expressions)s"])

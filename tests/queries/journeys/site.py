@@ -8,7 +8,7 @@ from ipaddress import ip_address
 from random import Random
 from typing import Any
 
-from django.core.management import call_command
+from django.core.management import CommandError, call_command
 from django.db import connections
 
 from django_raftsqlite.backend.postgresql.table import KINDS
@@ -137,6 +137,10 @@ def faults_of(journey: int) -> Iterator[str]:
             _empty("default")
         _set_up(place)
         if source != ALIASES[place]:
-            _manage("raft", "copy", "--from", source, "--to", ALIASES[place], "--yes")
+            try:
+                _manage("raft", "copy", "--from", source, "--to", ALIASES[place], "--yes")
+            except CommandError as error:
+                yield f"{step}, seed {journey * SEEDS_PER_JOURNEY}: {error}"
+                return
         before, cells = cells, _cells(ALIASES[place])
         yield from (f"{step}, {each}" for each in _losses(before, cells, place))
