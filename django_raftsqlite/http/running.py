@@ -14,7 +14,7 @@ from ..backend.gateway.batches import Answer, Limit, count_dropped, ended_after,
 from ..backend.web.http_tables import AllowedTables
 from ..core.common.clock import monotonic
 from ..core.common.interruptions import InternalTimeoutError, is_done, raise_if_interruption
-from ..core.exceptions import CommitOutcomeUnknown, IntegrityError, WriteAborted
+from ..core.exceptions import CommitOutcomeUnknown, WriteAborted
 from ..core.sqlite.text import traits
 from .answers import MISTAKES, OUTAGES, StatementOutcome, Table, Written, encode_rows, logged, types_of
 from .limits import MAX_WAIT_SECONDS, SLOWEST, OverLimit, Refused, Room, overdue, time_limit
@@ -294,8 +294,6 @@ class RequestRunner:
             given = [error] * len(asked)
         self._fresh |= not all(isinstance(answer, MISTAKES) for answer in given)
         for (sql, _), answer in zip(asked, given, strict=False):
-            if isinstance(answer, IntegrityError) and (omission := self._node.omitted_from_counters(sql)):
-                answer.args = (f"{answer}. In views, triggers and defaults, {omission}",)
             if traits(sql).dml:  # a later statement may ask through the schema
                 rows, rowid = (0, None) if isinstance(answer, Exception) else (answer.rowcount, answer.lastrowid)
                 self._counts = Counts(self._counts.rowid if rowid is None else rowid, rows, self._counts.total + rows)

@@ -19,6 +19,7 @@ from .checks import (
     caches,
     compatibility,
     contrib,
+    dialect,
     http,
     libraries,
     migrations,
@@ -51,6 +52,7 @@ class DatabaseValidation(BaseDatabaseValidation):
             if readable and not settings_dict.get(TEST) and not migrations.before_migrating.get():
                 with reads("local"):
                     found += migrations.of_tables(self.connection)
+                found += dialect.of_schema(self.connection)
         return found
 
 

@@ -15,7 +15,6 @@ from django.db import DEFAULT_DB_ALIAS, connections
 
 from ...core.common.interruptions import Event
 from ...core.driver.connection import Connection
-from ...core.driver.counting import OMITS_ROWS
 from ...core.driver.errors import borrowed, from_reader
 from ...core.driver.freshness import Freshness, ensure
 from ...core.driver.reading import Readers
@@ -133,11 +132,9 @@ class Gateway:
         pool.release_unchanged(reader)
         return rows
 
-    def omitted_from_counters(self, sql: str) -> str | None:
-        """Return a warning if the schema reads counters that may be wrong after ``sql`` has violated a constraint."""
-        with borrowed(self._node.readers) as reader:
-            schema = self._node.readers.schema.get(lambda: reader)
-        return OMITS_ROWS if schema.counting and schema.may_keep_rows(sql) else None
+    def refused_writes(self) -> list[tuple[str, str]]:
+        """Return the tables and views whose definitions get writes refused, each with the reason."""
+        return self._node.views.refusals_of_schema()
 
     def require_content(self) -> None:
         """Wait until a new node has first caught up with its cluster. Raise Unavailable, sooner than a read would."""

@@ -97,10 +97,6 @@ class Batch(NamedTuple):
     counts: Counts | None = None
     atomic: bool = False
 
-    def needs_rollback(self, schema: Schema) -> bool:
-        """Return whether the batch is atomic, but its only statement could keep rows when it fails."""
-        return self.atomic and len(self.statements) == 1 and schema.may_keep_rows(self.statements[0][0])
-
 
 def check(statements: Sequence[Asked]) -> None:
     """Raise ProgrammingError if a batch is empty, or contains transaction control such as BEGIN or SAVEPOINT."""
@@ -315,7 +311,7 @@ class Sender:
         """Return the first batches of ``rest`` that can share one request, each with its direct writes."""
         together: list[tuple[Batch, list[Statement]]] = []
         for batch in rest:
-            if batch.limit or batch.needs_rollback(schema) or batch.fences != rest[0].fences:
+            if batch.limit or batch.fences != rest[0].fences:
                 break  # Fences apply to the whole request.
             if self._in_outage and abs(batch.deadline - rest[0].deadline) > GRACE_SECONDS / 4:
                 break  # Each caller must learn by its own deadline that its batch was not sent.
@@ -412,7 +408,7 @@ def _run_each(connection: Connection, batch: Batch) -> list[Answer]:
             continue
         try:
             connection.timeout = max(batch.deadline - monotonic(), MIN_WAIT_SECONDS)
-            # Until the write has its turn, a migration may add a trigger that makes it keep rows when it fails.
+            # A write keeps its rows if it fails only at returning them, as for text that is not UTF-8.
             is_atomic = len(group) > 1 or (batch.atomic and traits(group[0][0]).dml)
             if is_atomic or (batch.limit and group[0][0] in batch.limit.texts):
                 answers += _run_all(connection, batch._replace(statements=group))

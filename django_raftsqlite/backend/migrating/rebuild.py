@@ -169,7 +169,8 @@ class Rebuild:
         if values:  # of two columns with one name, the outer query reads the first
             source = f"(SELECT {', '.join(values)}, * FROM {source})"
         limit = "" if self.editor.copies_rows else " LIMIT 0"
-        return f"{head}({more}{columns}) SELECT {more}{selected} FROM {source}{limit}"
+        insert = f"{_copying_verb(joined(self._added))} INTO {quote(COPY_PREFIX + self.table)}"
+        return f"{insert} ({more}{columns}) SELECT {more}{selected} FROM {source}{limit}"
 
     def _begin(self, step: str) -> None:
         if self._steps[:1] != [step]:
@@ -181,6 +182,11 @@ class Rebuild:
             f"The table {self.table} is not rebuilt, since Django {django.__version__} does that by unknown steps. "
             "Upgrade django-raftsqlite, or go back to your previous Django."
         )
+
+
+def _copying_verb(definition: str) -> str:
+    """Return the verb that fills a table. A write under its ON CONFLICT FAIL would be refused."""
+    return "INSERT OR ABORT" if has_keyword(definition, "FAIL") else "INSERT"
 
 
 def rebuild_script(editor: Any, table: Table) -> list[str]:
@@ -196,7 +202,7 @@ def rebuild_script(editor: Any, table: Table) -> list[str]:
         create,
         f"SELECT * FROM {copy} UNION ALL SELECT * FROM {name} LIMIT 0 /* fails if the table has more columns */",
         *[_COPY_COUNTER.replace("?1", editor.quote_value(table.name))] * has_keyword(create, "AUTOINCREMENT"),
-        f"INSERT INTO {copy} ({columns}) SELECT {columns} FROM {name}",
+        f"{_copying_verb(create)} INTO {copy} ({columns}) SELECT {columns} FROM {name}",
         f"DROP TABLE {name}",
         f"ALTER TABLE {copy} RENAME TO {name}",
         *(part.sql for part in parts),

@@ -14,6 +14,7 @@
 - ``pinning.py``: rewrites an INSERT so that a revalidation returns the same ids.
 - ``functions/``: refuses SQL functions that another connection lacks, or another member computes differently.
 - ``counting.py``: the counters behind ``last_insert_rowid()``, ``changes()`` and ``total_changes()``.
+- ``provisional_rowids.py``: refuses to read a rowid that its row may not keep.
 - ``types.py``: adapters for parameters, and converters for results.
 - ``literals.py``: inlines parameters when a statement has more than SQLite accepts.
 - ``errors.py``: converts the errors of SQLite and APSW to PEP 249's exceptions.

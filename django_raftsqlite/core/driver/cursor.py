@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..exceptions import ProgrammingError
 from ..sqlite.text import statements
+from .counting import provisional_rowid
 from .types import Description, plan
 
 if TYPE_CHECKING:
@@ -42,10 +43,11 @@ class Cursor:
 
     @property
     def lastrowid(self) -> int | None:
-        """The rowid of the last row that :meth:`execute` inserted."""
+        """The rowid of the last row that :meth:`execute` inserted. Raises NotSupportedError if it may change."""
         if self._inserted is None:
             return None
-        self._inserted.warn_if_unsafe()
+        if self._inserted.is_provisional:
+            raise provisional_rowid("lastrowid")
         return self._inserted.observe()
 
     def expect_many_rows(self) -> None:

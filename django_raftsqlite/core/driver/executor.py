@@ -27,6 +27,7 @@ from ..exceptions import (
 from ..node.api import LeaseLost, LockTimeouts, Moved, NeedsDryRun, Node
 from ..node.messages.locks import Access
 from ..sqlite.determinism.capabilities import c_functions_of_statement
+from ..sqlite.determinism.connections import SQLiteConnection
 from ..sqlite.entry import Base, Counts, Fence, Parameters, Result, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.sql import pragmas
@@ -41,6 +42,7 @@ from .functions.capabilities import refuse_if_members_differ
 from .functions.local import Functions
 from .literals import MAX_PARAMETERS, with_literals
 from .locking.owner import RowLocked
+from .provisional_rowids import refuse_last_rowid, refuse_new_rowids
 from .read_committed.transaction import ReadCommittedTransaction
 from .reading import Answer, Reader, Readers, bind, moment
 from .script import Read
@@ -55,7 +57,6 @@ from .waiting.warning import WARN_AFTER_SECONDS, caller, warn_if_others_waited
 _T = TypeVar("_T")
 
 _LOG_TIME = re.compile(r"\braftsqlite_time\s*\(\s*\)", re.IGNORECASE)
-_TEMPORARY_DEFINITIONS = "SELECT coalesce(group_concat(sql, char(10)), '') FROM sqlite_temp_schema"
 
 
 class Executor:
@@ -188,11 +189,14 @@ class Executor:
             classified = self._classified_after(error, sql)
         if self.trace is not None:
             self.trace(sql)
+        if (inserted := self.counting.inserted) is not None and inserted.is_provisional:
+            refuse_last_rowid(self._readers, sql, classified)
         transaction = self.transaction
         if transaction is not None:
             transaction.deadline.restart()
             if classified.kind is not Kind.ROLLBACK:
                 transaction.check()
+            refuse_new_rowids(self._readers, transaction, sql, classified)
             if classified.kind is Kind.READ:
                 return self._read_in(transaction, sql, parameters, classified)
         elif classified.for_update:
@@ -205,7 +209,12 @@ class Executor:
         """Mark a transaction's read as counting if it may read the counters through a view."""
         if transaction.has_written:
             self._readers.check_schema()
-        return replace(classified, counting=True) if self._hidden_counting(sql) else classified
+        schema = self._readers.schema()
+        if transaction.defines_counting or transaction.schema_words & {"view", "rename"}:
+            is_counting = transaction.defines_counting or schema.views_count
+        else:
+            is_counting = schema.may_hide_counting(sql)
+        return replace(classified, counting=True) if is_counting else classified
 
     def _begin_with_locking_read(self, sql: str, parameters: Any, classified: Classified) -> Answer:
         """Begin a transaction, unless in autocommit mode, because a lock that ends with its statement is useless.
@@ -236,10 +245,8 @@ class Executor:
     ) -> Answer:
         counting = self.counting
         connection = reader.connection
-        if classified.counting or reader.private or counting.may_omit_rows:
-            is_temporary = counting.may_omit_rows and reader.private and private_names(connection, sql)
-            temporary = connection.execute(_TEMPORARY_DEFINITIONS).get if is_temporary else ""
-            connection.counters.continue_from(counting.counts(sql, self._hidden_counting(sql) + temporary))
+        if classified.counting or reader.private:
+            connection.counters.continue_from(counting.counts())
         elif counting.total:  # the cached schema may lack a view that reads the counters
             connection.counters.continue_from(counting.peek())
         self._is_busy = False  # a SQL function may run further statements
@@ -271,12 +278,16 @@ class Executor:
                 and classified.dml
                 and not classified.counting
                 and not c_functions_of_statement(sql, parameters)
+                and not schema.c_functions_for(classified)
             )
-            if eligible and not schema.c_functions_for(classified) and schema.is_direct(sql, classified, parameters):
+            if eligible and schema.is_direct(self._idle_reader, sql, classified, parameters):
                 return Statement(sql, bind(reader, sql, parameters), *moment())
         except Exception as error:  # any other is raised when the caller runs the statement alone
             raise_if_interruption(error)
         return None
+
+    def _idle_reader(self) -> SQLiteConnection:
+        return self._readers.idle().connection
 
     # ---- statements by kind
 
@@ -361,7 +372,7 @@ class Executor:
             transaction.record_unrepeatable(sql, f"needs its own connection ({why})")
         else:
             parameters = self._adapted(sql, parameters)
-            read = transaction.record(sql, parameters, self._counts(sql, classified, writes=False))
+            read = transaction.record(sql, parameters, self._counts(classified))
         return self._run_on(reader, sql, parameters, classified, read)
 
     def _lock_unless_empty(
@@ -382,9 +393,7 @@ class Executor:
             probe.stream.close()
         elif not probe.rows:
             return probe
-        again = Statement(
-            sql, self._adapted(sql, parameters), *moment(), counts=self._counts(sql, classified, writes=False)
-        )
+        again = Statement(sql, self._adapted(sql, parameters), *moment(), counts=self._counts(classified))
         try:
             transaction.write(self._pragmas, reason=sql, unless_empty=again)
         except LeaseTimeout:
@@ -434,8 +443,7 @@ class Executor:
         self._end_deferral()
         deadline = self._new_deadline()
         until = deadline.for_write_lock()
-        # Near row locks, a write is a read committed transaction. But a view would undo the rows that OR FAIL keeps.
-        locks_rows = self.read_committed and classified.dml and not has_keyword(sql, "FAIL")
+        locks_rows = self.read_committed and classified.dml  # near row locks, as a read committed transaction
         near_locks = False
         while True:
             schema = self._readers.schema()
@@ -445,7 +453,7 @@ class Executor:
                     timed = self._with_log_time(sql, classified, deadline)
                     mode = Mode.READ_COMMITTED if locks_rows else Mode.DEFERRED
                     result = self._try(timed, parameters, classified, pragmas, deadline, mode=mode)
-                elif schema.is_direct(sql, classified, parameters):
+                elif schema.is_direct(self._idle_reader, sql, classified, parameters):
                     result = self._send(sql, parameters, classified, pragmas, deadline, schema=schema)
                 else:
                     result = self._try(sql, parameters, replace(classified, nowait=locks_rows), pragmas, deadline)
@@ -464,9 +472,14 @@ class Executor:
                 continue
             if classified.keyword in DEFINING:
                 self._readers.forget_schema()
-            may_change = result.access_set is not None and result.access_set.hides_rowid
-            inserted = None if result.lastrowid is None else Inserted(result.lastrowid, may_change=may_change)
-            return self._written(result, classified, inserted)
+            return self._written(result, classified, self._inserted_by(sql, result, schema))
+
+    def _inserted_by(self, sql: str, result: Result, schema: Schema) -> Inserted | None:
+        """Return the rowid of a write in autocommit mode. Whether it was near row locks must make no difference."""
+        if result.lastrowid is None:
+            return None
+        is_provisional = self.read_committed and schema.hides_rowid.get(self._idle_reader, sql)
+        return Inserted(result.lastrowid, is_provisional=is_provisional)
 
     def _with_log_time(self, sql: str, classified: Classified, deadline: Deadline) -> str:
         """Replace `raftsqlite_time()` by the present log time, since a dry run has no log entry yet."""
@@ -498,7 +511,7 @@ class Executor:
             if not self._catch_up_after(error.__cause__, sql):
                 raise
             bound = bind(self._readers.idle(), sql, parameters)
-        statement = Statement(sql, bound, *moment(), counts=self._counts(sql, classified, writes=True))
+        statement = Statement(sql, bound, *moment(), counts=self._counts(classified))
         submit = partial(
             self._node.submit,
             statement,
@@ -514,7 +527,7 @@ class Executor:
                 lambda seconds: submit(timeout=seconds), deadline.limits, deadline.for_write_lock()
             )
         except StatementError as error:
-            self._count_failure(sql, classified, error.keeps)
+            self._count_failure(classified)
             self._warn_if_long(sql, began)
             raise from_statement(error) from error
         except BaseException as error:
@@ -553,9 +566,9 @@ class Executor:
                 result = self._execute_in(transaction, sql, parameters, classified, writes=True)
             except IntegrityError as error:
                 failure = error
-            # OR FAIL and RAISE(FAIL) keep the rows before the one that failed.
-            kept = failure is None or failure.sqlite_errorcode & 0xFF == apsw.SQLITE_CONSTRAINT
-            if kept and transaction.state is not TransactionState.OVER:
+            # A violation stands only if the state that it met is the newest, which COMMIT checks.
+            commits = failure is None or failure.sqlite_errorcode & 0xFF == apsw.SQLITE_CONSTRAINT
+            if commits and transaction.state is not TransactionState.OVER:
                 self.finish(transaction.commit)
         finally:
             if self.transaction is not None:
@@ -566,30 +579,13 @@ class Executor:
         result.lastrowid = transaction.inserted.observe() if transaction.inserted else None  # after any rerun
         return result
 
-    def _counts(self, sql: str, classified: Classified, *, writes: bool) -> Counts | None:
-        """Return the counters behind ``last_insert_rowid()`` and ``changes()``, to be sent with a statement.
+    def _counts(self, classified: Classified) -> Counts | None:
+        """Return the counters behind ``last_insert_rowid()`` and ``changes()``, if a statement needs them."""
+        return self.counting.counts() if classified.counting else None
 
-        Return None if neither the statement nor the schema uses the counters.
-        """
-        if not (classified.counting or (writes and (self._readers.schema().counting or self._hidden_counting(sql)))):
-            return None
-        hidden = self._hidden_counting(sql)
-        counts = self.counting.counts(sql, hidden)
-        is_set = writes and classified.dml and "changes" in hidden.lower()
-        return counts._replace(changes=~counts.changes) if is_set else counts
-
-    def _hidden_counting(self, sql: str) -> str:
-        """Return the definitions of the views, triggers and defaults through which ``sql`` may read the counters."""
-        schema = self._readers.schema()
-        transaction = self.transaction
-        if transaction and (transaction.counting or transaction.schema_words & {"view", "trigger", "rename"}):
-            return schema.counting + transaction.counting
-        return schema.counting if schema.may_hide_counting(sql) else ""
-
-    def _count_failure(self, sql: str, classified: Classified, is_violation: bool) -> None:
+    def _count_failure(self, classified: Classified) -> None:
         if classified.dml:
             self.counting.changes = 0
-            self.counting.may_omit_rows = is_violation and self._readers.schema().may_keep_rows(sql)
 
     def _written(self, result: Result, classified: Classified, inserted: Inserted | None) -> Answer:
         answer = _answer(result)
@@ -766,13 +762,14 @@ class Executor:
         if writes:
             with suppress(apsw.Error):  # which the write itself reports
                 self._readers.check_schema()
-        counts = self._counts(sql, classified, writes=writes)
+        counts = self._counts(classified)
         try:
             return transaction.execute(
                 sql, adapted, writes=writes, undone=undone, counts=counts, nowait=classified.nowait
             )
         except Exception as error:
-            self._count_failure(sql, classified, isinstance(error, IntegrityError))
+            if not isinstance(error, NotSupportedError):
+                self._count_failure(classified)
             if self._readers.current().private and "no such table" in str(error):
                 raise NotSupportedError(
                     f"{error}; temporary and attached tables exist on this connection only and cannot be used after"

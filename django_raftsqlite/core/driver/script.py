@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from random import Random
 
 from ..exceptions import TransactionConflict
 from ..sqlite.determinism.connections import SQLiteConnection
 from ..sqlite.dry_run.commands import Command, HashRows
-from ..sqlite.entry import NewIds, Result, Row, Statement, result_digest
+from ..sqlite.entry import Column, NewIds, Result, Row, Statement, result_digest
 from ..sqlite.errors import StatementError, convert_error
 from ..sqlite.replay.execution import RowHash, run
 from ..sqlite.sql.classify import markers
@@ -109,12 +109,14 @@ class Step:
 
     - ``inserted`` is the inserted rowid. ``ids`` holds the ids of the new rows, for each run that gave other ones.
     - ``undone`` says whether ROLLBACK TO undoes the statement. It is false for ``defer_foreign_keys`` and the like.
+    - ``columns`` are those of its RETURNING clause, whose names the digest lacks.
     """
 
     statement: Statement
     inserted: Inserted | None = None
     ids: list[NewIds] = field(default_factory=list)
     undone: bool = True
+    columns: Sequence[Column] | None = None
 
     def same(self, outcome: Result | StatementError) -> bool:
         """Return whether a rerun of the statement gave the same outcome as the original run.
@@ -123,12 +125,16 @@ class Step:
         """
         if isinstance(outcome, StatementError):
             return result_digest(outcome.applied_code, None) == self.statement.expect
-        if result_digest(0, outcome) != self.statement.expect:
+        if result_digest(0, outcome) != self.statement.expect or _names(outcome.columns) != _names(self.columns):
             return False
         same = outcome.lastrowid is None if self.inserted is None else self.inserted.again(outcome.lastrowid)
         if same and outcome.new_ids is not None and self.ids[-1:] != [outcome.new_ids]:
             self.ids.append(outcome.new_ids)
         return same
+
+
+def _names(columns: Sequence[Column] | None) -> list[str]:
+    return [column[0] for column in columns or ()]
 
 
 class Script:

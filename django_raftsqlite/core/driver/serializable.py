@@ -322,7 +322,7 @@ class SerializableTransaction(Transaction):
             self.inserted = Inserted(result.lastrowid)
         if writes:
             expected = statement._replace(expect=result_digest(0, result))
-            self._record_write(Step(expected, self.inserted, undone=undone), result)
+            self._record_write(Step(expected, self.inserted, undone=undone, columns=result.columns), result)
         elif result.rows or FOR_UPDATE_SKIP_LOCKED not in markers(sql).values():
             self._record_read(statement, result)
         return result
@@ -347,7 +347,7 @@ class SerializableTransaction(Transaction):
         self._script.add(step)
         if isinstance(outcome, Result):
             self.new_rows.wrote(step, outcome)
-        # With row locks, the speculative connection has undone the whole of a failed statement, even with OR FAIL.
+        # With row locks, the speculative connection has undone the whole of a failed statement.
         if isinstance(outcome, Result) or (outcome.keeps and not self.policy.locks_rows):
             self._net.append(step)
 
@@ -383,6 +383,7 @@ class SerializableTransaction(Transaction):
             self.deadline.postpone(seconds)
             self.activity.note_duration(statement.sql, seconds)
         if isinstance(outcome, StatementError):
+            self.lease.confirm_failure(self.session, statement.sql, outcome)
             raise outcome
         return outcome
 

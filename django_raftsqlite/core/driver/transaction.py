@@ -100,7 +100,8 @@ class Transaction(ABC):
         self.reads = 0
         self.defer_foreign_keys = False
         self.schema_words: set[str] = set()
-        self.counting = ""  # its own definitions that may read `changes()` or a related function
+        self.defines_counting = False  # whether its own definitions may read `changes()` or a related function
+        self.provisional_rowids: set[str] = set()  # the tables whose new rows may get other rowids at COMMIT
         self.inserted: Inserted | None = None
         self.at_end: list[Callable[[], object]] = []
         self.successor: Transaction | None = None
@@ -173,7 +174,7 @@ class Transaction(ABC):
     def note_schema_change(self, sql: str) -> None:
         """Record that a statement has changed the schema."""
         self.schema_words |= names(sql)
-        self.counting += f"{sql}\n" if may_count(sql) else ""
+        self.defines_counting |= may_count(sql)
         self._depends_on_schema_change |= not sql.startswith(CREATES_NOTICES)
 
     def hand_over(self, successor: Transaction) -> Transaction:

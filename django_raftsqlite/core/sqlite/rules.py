@@ -42,6 +42,8 @@ class Rules(NamedTuple):
     """A REPLACE that may have deleted a watched row unseen makes the consumers reload."""
     rebuilds_indexes: bool
     """All members rebuild their computed indexes when this rule begins. Then each keeps them right for its SQLite."""
+    reads_whole_names: bool
+    """A name without quotes may have symbols and combining marks, as in SQLite."""
 
 
 @cache
@@ -61,6 +63,7 @@ def rules_of(protocol: int) -> Rules:
         hashes_by_key=protocol >= 10,
         detects_replaced_rows=protocol >= 10,
         rebuilds_indexes=protocol >= 11,
+        reads_whole_names=protocol >= 11,
     )
 
 

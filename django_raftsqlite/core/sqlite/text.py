@@ -16,14 +16,15 @@ T = TypeVar("T")
 # Each repetition of a regex group costs a hundred bytes, so a group consumes all the text between two quotes at once.
 _TOKEN = re.compile(
     r"""
-      (?P<space>[\s\ufeff]+ | --[^\n]* | /\*.*?(?:\*/|\Z))
+      (?P<space>[\ \t-\r\ufeff]+ | --[^\n]* | /\*.*?(?:\*/|\Z))
     | (?P<string>'(?:[^']+|'')*'?)
     | (?P<quoted>"(?:[^"]+|"")*"? | `(?:[^`]+|``)*`? | \[[^\]]*\]?)
-    | (?P<word>[A-Za-z_\u0080-\uffff\U00010000-\U0010ffff][\w$]*)
+    | (?P<word>[A-Za-z_\u0080-\U0010ffff][0-9A-Za-z_$\u0080-\U0010ffff]*)
     | (?P<other>[0-9][\w.]* | .)
     """,
     re.VERBOSE | re.DOTALL,
 )
+_FORMER_WORD = re.compile(r"[^\s\ufeff][\w$]*")
 _SEMICOLON = re.compile(r"""'[^']*'?|"[^"]*"?|`[^`]*`?|\[[^\]]*\]?|--[^\n]*|/\*.*?(?:\*/|\Z)|;""", re.DOTALL)
 """A pattern for a semicolon, or for a quoted text or comment, in which a semicolon does not end a statement."""
 
@@ -33,6 +34,7 @@ _NOT_CODE = re.compile(
 
 _REPLACE = re.compile(r"\b(REPLACE\s+INTO|(UPDATE\s+OR|ON\s+CONFLICT)\s+REPLACE)\b", re.IGNORECASE)
 ONE_ROW = re.compile(r"INSERT INTO [^()]+\([^()]+\) VALUES \([^()]+\)(?: RETURNING [^()]+)?")
+ROWID = re.compile(r"\b(?:rowid|_rowid_|oid)\b", re.IGNORECASE)
 _ASCII_LOWER = str.maketrans(ascii_uppercase, ascii_uppercase.lower())
 
 DML = frozenset({"INSERT", "REPLACE", "UPDATE", "DELETE"})
@@ -112,6 +114,13 @@ def located_tokens(sql: str) -> Iterator[tuple[int, Token]]:
             yield match.start(), Token(str(match.lastgroup), match.group())
 
 
+def former_words(sql: str) -> str:
+    """Return the text as entries before protocol 11 read it, where a symbol or combining mark ended a bare name."""
+    if sql.isascii():
+        return sql
+    return " ".join(" ".join(_FORMER_WORD.findall(text)) if kind == "word" else text for kind, text in tokens(sql))
+
+
 def outer_tokens(sql: str) -> Iterator[tuple[int, Token]]:
     """Yield the tokens that are not between parentheses, each with its position in the text."""
     depth = 0
@@ -165,9 +174,10 @@ def replaces(sql: str) -> bool:
     return "REPLACE" in sql.upper() and _REPLACE.search(masked(sql)) is not None
 
 
-def uses_fail(sql: str) -> bool:
-    """Return whether a write or a definition resolves conflicts by FAIL, which keeps a statement's earlier rows."""
-    return "FAIL" in sql.upper() and bool(re.search(r"\b(OR|CONFLICT|RAISE\s*\()\s*FAIL\b", masked(sql).upper()))
+@cached_if_short(2048)
+def may_name_rowid(sql: str) -> bool:
+    """Return whether a text has one of the rowid's names, which may also be a column's."""
+    return ROWID.search(sql) is not None
 
 
 def has_keyword(sql: str, keyword: str) -> bool:

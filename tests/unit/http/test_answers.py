@@ -237,7 +237,6 @@ def test_the_counters_reach_a_view(client: Client, way: str, is_new: bool) -> No
     assert [each["values"] for each in results[-5::2]] == [[[0, 0, 0]], [[8, 2, 2]], [[8, 1, 3]]]
 
 
-@pytest.mark.parametrize("between", ["SELECT 1", "CREATE TABLE other(x)", "INSERT INTO t VALUES(9); DELETE FROM t"])
 @pytest.mark.parametrize(
     ("definition", "write"),
     [
@@ -249,22 +248,10 @@ def test_the_counters_reach_a_view(client: Client, way: str, is_new: bool) -> No
         ),
     ],
 )
-def test_the_counters_reach_a_trigger_and_a_default(
-    client: Client, definition: str, write: str, between: str
-) -> None:
-    client.execute("CREATE TABLE t(id INTEGER PRIMARY KEY)", definition)
-    client.post("/db/request", "INSERT INTO t VALUES(7), (8)", between, write)
-    assert client.rows("SELECT x FROM seen") == [[93 if "9" in between else 82]]
-
-
-@pytest.mark.parametrize("counts", [False, True])
-def test_the_error_of_fail_says_that_counters_in_the_schema_omit_its_rows(client: Client, counts: bool) -> None:
-    client.execute("CREATE TABLE t(x UNIQUE)", f"CREATE VIEW latest AS SELECT {'changes()' if counts else 1}")
-    asked = (f"INSERT OR {verb} INTO t VALUES(1), (2), (1)" for verb in ("ABORT", "FAIL"))
-    aborted, failed = client.post("/db/request", *asked).results
-    assert aborted["error"] == "UNIQUE constraint failed: t.x"
-    assert failed["error"].startswith(aborted["error"])
-    assert ("any rows that FAIL has kept" in failed["error"]) == counts
+def test_the_counters_are_refused_in_a_trigger_and_a_default(client: Client, definition: str, write: str) -> None:
+    client.execute(definition)
+    assert "only the write itself may call it" in client.post("/db/request", write).results[0]["error"]
+    assert client.rows("SELECT count(*) FROM seen") == [[0]]
 
 
 def test_an_insert_without_a_rowid_reports_the_previous_one(client: Client) -> None:
@@ -286,19 +273,19 @@ def test_an_insert_without_a_rowid_reports_the_previous_one(client: Client) -> N
         ),
     ],
 )
-def test_a_transaction_keeps_nothing_of_its_only_statement(client: Client, way: str, schema: str, verb: str) -> None:
+def test_a_write_with_fail_keeps_nothing(client: Client, way: str, schema: str, verb: str) -> None:
     client.execute(schema)
     client.post(f"/db/{way}", f"{verb} INTO t VALUES(1), (1)")
-    assert client.rows("SELECT count(*) FROM t") == [[0 if "transaction" in way else 1]]
+    assert client.rows("SELECT count(*) FROM t") == [[0]]
 
 
 def test_counters_in_the_schema_leave_other_requests_as_they_are(client: Client) -> None:
     client.execute(
         "CREATE TABLE t(x UNIQUE)",
         "CREATE VIEW latest AS SELECT changes()",
-        "CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT last_insert_rowid(); END",
+        "INSERT INTO t VALUES(1), (2)",
     )
-    asked = ("INSERT OR FAIL INTO t VALUES(1), (2), (1)", "SELECT x FROM t")
+    asked = ("INSERT INTO t VALUES(3), (1)", "SELECT x FROM t")
     failed, read = client.post("/db/request?qualify_columns", *asked).results
     assert "UNIQUE" in failed["error"]
     assert (read["columns"], read["values"]) == (["t.x"], [[1], [2]])
@@ -306,7 +293,7 @@ def test_counters_in_the_schema_leave_other_requests_as_they_are(client: Client)
 
 def test_a_request_that_reads_the_counters_keeps_nothing_of_a_failed_write(client: Client) -> None:
     client.execute("CREATE TABLE t(x UNIQUE)")
-    asked = ("INSERT OR FAIL INTO t VALUES(1), (2), (1)", "SELECT changes(), count(*) FROM t")
+    asked = ("INSERT INTO t VALUES(1), (2), (1)", "SELECT changes(), count(*) FROM t")
     failed, read = client.post("/db/request", *asked).results
     assert "UNIQUE" in failed["error"]
     assert read["values"] == [[0, 0]]

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from django.db import IntegrityError, OperationalError, ProgrammingError, connection, transaction
+from django.db import IntegrityError, NotSupportedError, OperationalError, ProgrammingError, connection, transaction
 from django.db.transaction import TransactionManagementError
 from django.test import SimpleTestCase, TestCase
 from ledger.models import Account, Event
@@ -207,11 +207,11 @@ def test_a_rule_with_fail_leaves_other_queued_writes_together(monkeypatch: pytes
             "CREATE TABLE guarded(x UNIQUE ON CONFLICT FAIL, a REFERENCES ledger_account ON DELETE CASCADE)"
         )
         try:
-            with pytest.raises(IntegrityError):
+            with pytest.raises(NotSupportedError, match="FAIL"):
                 batches.execute(["INSERT INTO guarded(x) VALUES (1), (1)"])
             monkeypatch.setattr(batches.batches.Sender, "_run_alone", lambda *_: 1 / 0)
             batches.execute([(INSERT, ["a", 1])])
-            batches.execute([("INSERT INTO guarded(x) VALUES (%s)", [2])])
+            batches.execute([("INSERT OR ABORT INTO guarded(x) VALUES (%s)", [2])])
             assert cursor.execute("SELECT x FROM guarded").fetchall() == [(2,)]
         finally:
             cursor.execute("DROP TABLE guarded")
@@ -227,7 +227,7 @@ def test_an_atomic_batch_keeps_no_row_after_a_trigger_that_another_process_has_c
                 cursor.execute(
                     "CREATE TRIGGER g BEFORE INSERT ON guarded WHEN new.x = 2 BEGIN SELECT raise(FAIL, 'no'); END"
                 )
-            with pytest.raises(IntegrityError):
+            with pytest.raises(NotSupportedError, match="FAIL"):
                 batches.execute(["INSERT INTO guarded SELECT 1 UNION ALL SELECT 2"])
             assert cursor.execute("SELECT x FROM guarded").fetchall() == []
         finally:
@@ -245,7 +245,7 @@ def test_an_atomic_batch_keeps_no_row_after_a_trigger_that_is_created_while_it_w
     with connection.cursor() as cursor:
         cursor.execute("CREATE TABLE guarded(x)")
         try:
-            with pytest.raises(IntegrityError):
+            with pytest.raises(NotSupportedError, match="FAIL"):
                 batches.execute(["INSERT INTO guarded SELECT 1 UNION ALL SELECT 2"])
             assert cursor.execute("SELECT x FROM guarded").fetchall() == []
         finally:

@@ -14,6 +14,7 @@ from ...exceptions import HostLost
 from ...node.api import LeaseLost, Moved, WriteSession
 from ...sqlite.dry_run.views import CommittedState
 from ...sqlite.entry import Fence, Result, Statement
+from ...sqlite.errors import StatementError
 from ...sqlite.tables import read_base
 from ..errors import borrowed, rolled_back
 from ..locking.owner import RowLocked
@@ -65,13 +66,15 @@ class LeaseRunner:
 
         Raises RowLocked if it would have to wait, and the errors that :meth:`recover` takes.
         """
-        _, _, deadline, _, write_set, locks, pace = self._writing
+        _, _, deadline, lease, write_set, locks, pace = self._writing
         self._replay()
         began = monotonic()
         self._stage = Stage.STALE if writes else Stage.REPLAYED
         run.run(partial(dry_run, self._session, locks.contended))
         deadline.postpone(run.free_seconds)
         run.check_outcome(in_transaction=self._session.in_transaction)
+        if isinstance(run.outcome, StatementError):
+            lease.confirm_failure(self._session, run.statement.sql, run.outcome)
         if not run.lock(self.applied):
             return None
         write = run.as_write(changes_rows=writes)

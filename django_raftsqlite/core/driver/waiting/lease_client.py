@@ -7,9 +7,14 @@ from contextlib import suppress
 from functools import partial
 from math import inf
 
+import apsw
+
 from ...common.clock import monotonic
 from ...exceptions import HostLost, LeaseTimeout, TransactionConflict
 from ...node.api import MAX_PAUSE_SECONDS, LeaseLost, LockTimeouts, Node, WriteSession, Yields
+from ...sqlite.entry import Statement
+from ...sqlite.errors import StatementError
+from ...sqlite.text import DEFINING, DML, traits
 from ..activity import Activity
 from ..errors import rolled_back
 from .deadline import Deadline, wait_for_write_lock
@@ -78,6 +83,15 @@ class LeaseClient:
                 )
             if monotonic() >= deadline:
                 raise LeaseTimeout("database is locked: the transaction repeatedly lost the write lease")
+
+    def confirm_failure(self, session: WriteSession, sql: str, error: StatementError) -> None:
+        """Raise Moved or LeaseLost if a write may have failed only because this node lacks a change of the schema.
+
+        A node that lags may not know yet that the leader has taken the lease from it.
+        """
+        if error.code == apsw.SQLITE_ERROR and traits(sql).verb in DML | DEFINING and session.in_transaction:
+            self._node.read_barrier(timeout=self._deadline.limits.cluster)
+            session.execute(Statement("SELECT 1", None, 0, 0))
 
     def timeouts_for_host(self) -> LockTimeouts:
         """Return the limits by which the host judges the session."""

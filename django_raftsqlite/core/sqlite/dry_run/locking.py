@@ -113,7 +113,7 @@ class Locking:
 
     def _write(self, statement: Statement) -> Result:
         try:
-            # OR FAIL must leave no unlocked rows.
+            # Some errors leave a write's earlier rows, which would have no locks.
             with self._savepoint(keep=True) if self._takes_locks and not self._is_view else nullcontext():
                 result, touched = self._recorded(statement)
         except apsw.ConstraintError as error:

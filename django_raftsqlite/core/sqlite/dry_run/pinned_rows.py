@@ -5,16 +5,13 @@ Unlike the original, such a statement is not affected by what others commit late
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 
 from ..entry import AccessSet, Pinned, SQLiteValue
 from ..replay.write_sets import row_hash
 from ..sql.table_keys import TableKeys
-from ..text import quoted, replaces, traits
+from ..text import ROWID, quoted, replaces, traits
 from .touched_rows import TouchedRow, TouchedRows
-
-_ROWID = re.compile(r"\b(?:rowid|_rowid_|oid)\b", re.IGNORECASE)
 
 
 def access_set(
@@ -87,8 +84,8 @@ def _why_not_pinned(touched: TouchedRows, rows: list[TouchedRow], rowcount: int)
     table = touched.target
     if table is None:
         return "it wrote to a view or a virtual table"
-    if table.has_triggers:
-        return f"{table.name} has triggers"
+    if table.has_triggers or table.resolves_by_fail:  # a pinned statement under FAIL would be outside the dialect
+        return f"{table.name} has {'triggers' if table.has_triggers else 'ON CONFLICT FAIL'}"
     if table.hides_rowid and _inserts_by_rowid(table, touched.sql):
         return f"it names the rowid of {table.name}"
     if touched.tables:
@@ -100,7 +97,7 @@ def _why_not_pinned(touched: TouchedRows, rows: list[TouchedRow], rowcount: int)
 
 def _inserts_by_rowid(table: TableKeys, sql: str) -> bool:
     """Return whether an INSERT uses a name of the rowid that is not the name of a column."""
-    return traits(sql).insert and any(quoted(name.lower()) not in table.columns for name in _ROWID.findall(sql))
+    return traits(sql).insert and any(quoted(name.lower()) not in table.columns for name in ROWID.findall(sql))
 
 
 def _has_lost_identities(touched: TouchedRows, table: TableKeys, rows: list[TouchedRow]) -> bool:

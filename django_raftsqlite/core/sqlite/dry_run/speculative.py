@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from functools import cache, partial
+from functools import partial
 from pathlib import Path
 
 import apsw
@@ -22,7 +22,7 @@ from ..file.page_cache import WriterCache
 from ..replay.digest import MAX_MEMORY_BYTES, Recorder
 from ..replay.execution import run
 from ..replay.table_digest import ReachedTables
-from ..sql.classify import dry_run_refusal, has_physical_reads
+from ..sql.dialect import Judge
 from ..sql.pragmas import StatePragmas
 from ..sql.table_keys import TableKeys, read_table_keys
 from ..tables import read_place
@@ -60,7 +60,8 @@ class SpeculativeConnection:
         self._connection: SQLiteConnection = open_writer(self._path, self._registrars, durable=self._durable)
         self._connection.set_busy_timeout(_BEGIN_TIMEOUT_MS)
         self._connection.set_commit_hook(lambda: True)
-        self._pragmas = StatePragmas(self._connection)
+        self._judge = Judge(self._connection)
+        self._pragmas = StatePragmas(self._connection, self._judge.forget)
         self._recorder = Recorder(self._connection)
         self._cache = WriterCache(self._connection)
         self._has_foreign_functions = bool(self._connection.registry.foreign)
@@ -71,7 +72,6 @@ class SpeculativeConnection:
         self._definitions = 0
         self._locking: Locking | None = None
         self._keys: dict[str, TableKeys | None] = {}
-        self._has_physical_reads = cache(partial(has_physical_reads, self._connection))
         self.base: Base | None = None
 
     @property
@@ -186,8 +186,7 @@ class SpeculativeConnection:
         try:
             if isinstance(command, Replay):
                 return replay(self._connection, command, self._prepare_replay)
-            if why := dry_run_refusal(self._connection, statement.sql, self._has_physical_reads):
-                raise StatementError(0, why, "unsupported")
+            self._judge.check(statement.sql)
             self._prepare(statement.sql)
             return with_new_ids(self._connection, self._keys_of, partial(self._run, command), statement)
         except Exception as error:
@@ -206,7 +205,7 @@ class SpeculativeConnection:
 
     def _forget_schema(self) -> None:
         self._keys.clear()
-        self._has_physical_reads.cache_clear()
+        self._judge.forget()
 
     def _prepare_replay(self, sql: str) -> None:
         self._recorder.check_size()

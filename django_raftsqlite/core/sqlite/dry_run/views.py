@@ -19,6 +19,7 @@ from ..file.private_connection import PrivateConnection
 from ..replay.digest import Recorder
 from ..replay.write_sets import hash_definition, reservation
 from ..service_tables import PREFIX
+from ..sql.dialect import Judge, refusals_of_schema
 from ..sql.pragmas import StatePragmas
 from ..sql.table_keys import TableKeys, read_table_keys
 from ..text import ONE_ROW, target_table
@@ -83,7 +84,8 @@ class View:
         self.private = private
         self._pool = pool
         self._connection = private.connection
-        self._pragmas = StatePragmas(self._connection)
+        self._judge = Judge(self._connection)
+        self._pragmas = StatePragmas(self._connection, self._judge.forget)
         self._recorder = Recorder(self._connection)
         self._catalog: Catalog | None = None
         self._can_undo = False
@@ -103,6 +105,7 @@ class View:
             self._catalog = self.committed.catalog
             self._connection.execute("SELECT 1 FROM sqlite_schema LIMIT 0")  # which loads the new schema
             self._recorder.schema_changed()
+            self._judge.forget()
         self._locking = Locking(self._connection, self._recorder, self._keys_of, takes_locks=True, is_view=True)
 
     def _keys_of(self, table: str) -> TableKeys | None:
@@ -116,6 +119,7 @@ class View:
         try:
             if isinstance(command, Replay):
                 return replay(self._connection, command)
+            self._judge.check(command.sql)
             return with_new_ids(self._connection, self._keys_of, self._locking.run, command)
         except LargeWrite:
             raise
@@ -216,6 +220,14 @@ class ViewPool:
         finally:
             self._openers.discard(borrower)
         return view
+
+    def refusals_of_schema(self) -> list[tuple[str, str]]:
+        """Return the tables and views that put writes outside the dialect, with why. Raises as :meth:`borrow`."""
+        borrower = object()
+        try:
+            return list(refusals_of_schema(self.borrow(borrower, borrower, {}).private.connection))
+        finally:
+            self.discard(borrower)
 
     def _take(self, borrower: object, content: object) -> View | None:
         """Return the best idle view, or None if the caller should open another."""

@@ -5,6 +5,7 @@ The change feed cannot name such a row unless the new row has the very same prim
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from itertools import dropwhile
 from typing import Any
@@ -13,7 +14,7 @@ import apsw
 
 from ..entry import Statements
 from ..service_tables import CHANGES, NEWEST, NOT_DERIVED, WATCHED
-from ..text import folded, replaces, target_table, tokens
+from ..text import folded, former_words, replaces, target_table, tokens
 
 _WATCHED = f"""SELECT lower(name), sql,
     EXISTS (SELECT 1 FROM pragma_index_list(own.name) AS list, pragma_index_xinfo(list.name)
@@ -28,13 +29,18 @@ _RELOAD = f"""UPDATE {WATCHED} SET since = {NEWEST}
 class ReplacedRows:
     """The watched tables of one schema from which REPLACE may delete rows unseen. It uses the apply connection."""
 
-    def __init__(self, connection: apsw.Connection) -> None:
+    def __init__(self, connection: apsw.Connection, *, reads_whole_names: bool) -> None:
+        self.reads_whole_names = reads_whole_names
+        self._as_read: Callable[[str], str] = str if reads_whole_names else former_words
         self._connection: Any = connection
         found: Any = self._connection.execute(_WATCHED).fetchall()
         self._watched = {table for table, _, _ in found}
         self._with_second_key = {table for table, _, has_key in found if has_key}
         triggers = [sql for (sql,) in self._connection.execute(_TRIGGERS)] if found else []
-        bodies = (dropwhile(lambda token: token.text.upper() != "BEGIN", tokens(sql)) for sql in triggers)
+        bodies = (
+            dropwhile(lambda token: token.text.upper() != "BEGIN", tokens(sql))
+            for sql in map(self._as_read, triggers)
+        )
         # A statement's REPLACE also holds for the writes of its triggers.
         self._indirect = {folded(token.name) for body in bodies for token in body}
         self._always = {table for table, sql, _ in found if replaces(sql)}
@@ -45,7 +51,7 @@ class ReplacedRows:
         tables = self._watched if defines else self._with_second_key
         reached = self._always
         for sql in filter(replaces, (statement.sql for statement in statements)) if tables else ():
-            reached = tables if defines else {target_table(sql), *reached, *self._indirect}
+            reached = tables if defines else {target_table(self._as_read(sql)), *reached, *self._indirect}
         with suppress(apsw.SQLError):  # raw SQL has dropped the feed's tables, on all nodes
             return [(table, self._connection.execute(f"SELECT {NEWEST}").get) for table in sorted(tables & reached)]
         return []

@@ -15,7 +15,7 @@ import apsw
 from ..entry import unpack
 from ..lock_modes import KEY
 from ..sql.direct_writes import redefined_names
-from ..text import DML, target_table, traits
+from ..text import DML, former_words, target_table, traits
 from .locks import INTERNAL, LockAction, LockRequest, Locks
 
 _READ = "SELECT substr(key, 6), value FROM _raftsqlite_meta WHERE key > 'rows ' AND key < 'rows!'"
@@ -70,8 +70,8 @@ def may_be_blocked(connection: apsw.Connection, holders: Holders, sql: str) -> b
     """Return whether a direct write could meet a row lock, so that it needs a dry run."""
     tables, keyed, awaited = (frozenset().union(*each) for each in zip(*holders.values(), strict=True))
     if traits(sql).verb not in DML:
-        return not tables.isdisjoint(redefined_names(sql))
-    target = target_table(sql)
+        return not tables.isdisjoint(redefined_names(former_words(sql)))
+    target = target_table(former_words(sql))
     reached = [*tables | awaited]
     for table in reached:
         reached.extend({parent for parent, cascades in _parents(connection, table) if cascades}.difference(reached))

@@ -25,11 +25,13 @@ LARGEST_BYTES = b"\x7f" + b"\xff" * 7
 class Rowids:
     """A detector of tables that have used the largest possible rowid, where inserts fail or get random rowids.
 
-    The detector uses the apply connection, and gives the same answers on all nodes.
+    The detector uses the apply connection, and gives the same answers on all nodes. ``as_read`` returns SQL in the
+    words that the log's present protocol sees in it.
     """
 
-    def __init__(self, connection: apsw.Connection) -> None:
+    def __init__(self, connection: apsw.Connection, as_read: Callable[[str], str]) -> None:
         self._connection = connection
+        self._as_read = as_read
         self._at_end: frozenset[str] | None = None
 
     def forget(self) -> None:
@@ -43,11 +45,14 @@ class Rowids:
             ended = {name.lower() for (name,) in rows}
         except apsw.SQLError:
             return False  # sqlite_sequence does not exist before the first table with AUTOINCREMENT
-        return bool(ended) and (not ended.isdisjoint(_names(sql)) or self._in_triggers(frozenset(ended)))
+        return bool(ended) and (not ended.isdisjoint(self._names(sql)) or self._in_triggers(frozenset(ended)))
+
+    def _names(self, sql: str) -> set[str]:
+        return {token.name.lower() for token in tokens(self._as_read(sql)) if token.kind != "other"}
 
     def _in_triggers(self, tables: frozenset[str]) -> bool:
         triggers: Any = self._connection.execute("SELECT sql FROM sqlite_schema WHERE type = 'trigger'").fetchall()
-        return any(tables & _names(body) for (body,) in triggers)
+        return any(tables & self._names(body) for (body,) in triggers)
 
     def at_end(self) -> frozenset[str]:
         """Return the tables whose new rowids are random: those with the largest rowid and no AUTOINCREMENT."""
@@ -61,7 +66,7 @@ class Rowids:
         ``before`` holds the tables that contained the largest rowid before the transaction.
         """
         ended = before | self.at_end()
-        return bool(ended) and (any(ended & _names(each.sql) for each in statements) or self._in_triggers(ended))
+        return bool(ended) and (any(ended & self._names(each.sql) for each in statements) or self._in_triggers(ended))
 
     def draws(self, run: Callable[[], object], undo: Callable[[], object]) -> bool:
         """Return whether SQLite picks random rowids in a transaction, by running and undoing it twice."""
@@ -80,7 +85,7 @@ class Rowids:
         That is assumed if the table contains the largest rowid, and ``rowid`` appears neither in the SQL nor among
         the parameters. Only protocol versions that rerun no transactions use this estimate.
         """
-        if not self.at_end() or not self.at_end() & _names(sql):
+        if not self.at_end() or not self.at_end() & self._names(sql):
             return False
         values = parameters.values() if isinstance(parameters, Mapping) else parameters or ()
         return rowid not in values and str(rowid) not in sql
@@ -107,7 +112,3 @@ def watching(connection: apsw.Connection, changed: Callable[[str, int], None]) -
         yield
     finally:
         connection.set_update_hook(None)
-
-
-def _names(sql: str) -> set[str]:
-    return {token.name.lower() for token in tokens(sql) if token.kind != "other"}

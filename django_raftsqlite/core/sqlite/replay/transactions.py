@@ -30,7 +30,7 @@ from ..file.page_cache import WriterCache
 from ..rules import rules_of
 from ..sql.pragmas import STATE, StatePragmas
 from ..tables import State, announce_statistics
-from ..text import CONTROL, DDL, DEFINING, DML, tokens, traits
+from ..text import CONTROL, DDL, DEFINING, DML, former_words, tokens, traits
 from .digest import MAX_MEMORY_BYTES, Recorder, by_key, feed_schema
 from .execution import result_of, run
 from .inserts import Inserts, Target
@@ -107,7 +107,7 @@ class TransactionRunner:
         self._recorder = Recorder(connection)
         self._cache = WriterCache(connection)
         self._inserts = Inserts(connection)
-        self._rowids = Rowids(connection)
+        self._rowids = Rowids(connection, self._as_read)
         self._pragmas = StatePragmas(connection)
         self._replaced: ReplacedRows | None = None
         self._changed_schema = False
@@ -244,7 +244,7 @@ class TransactionRunner:
             self._pragmas.set_within(pragmas)
 
         ended = self._rowids.at_end() if rules.reruns_transactions and not DML.isdisjoint(done) else None
-        replaced = self._replaced = self._replaced or ReplacedRows(connection)
+        replaced = self._replaced_rows()
         is_unseen = rules.detects_replaced_rows and not pragmas.get("recursive_triggers")
         at_risk = replaced.before(transaction.statements, defines=definitions) if is_unseen else []
         decision = digested(run, transaction, done, seen)
@@ -522,6 +522,15 @@ class TransactionRunner:
 
     def _undo(self) -> None:
         self._connection.execute("ROLLBACK TO _raftsqlite")
+
+    def _as_read(self, sql: str) -> str:
+        return sql if self._rules.reads_whole_names else former_words(sql)
+
+    def _replaced_rows(self) -> ReplacedRows:
+        reads_whole_names = self._rules.reads_whole_names
+        if self._replaced is None or self._replaced.reads_whole_names != reads_whole_names:
+            self._replaced = ReplacedRows(self._connection, reads_whole_names=reads_whole_names)
+        return self._replaced
 
     def _reload_schema(self) -> None:
         """Reload the schema and statistics from the file, as a newly started node would, and clear related caches.

@@ -1,6 +1,7 @@
 """The analysis of a statement before replication: whether the statement is allowed, and how it must run.
 
-- ``classify`` determines the kind of a statement, and refuses SQL that cannot be replicated.
+- ``classify`` determines the kind of a statement, and refuses the kinds that cannot be replicated.
+- ``dialect`` says what a write may do. ``compiling`` asks SQLite what a statement would do.
 - ``create_table`` reads the columns and constraints of a table from its SQL.
 - ``definitions`` refuses triggers, views and virtual tables that name an unknown function or module.
 - ``pragmas`` has the rule for each pragma, and sets the pragmas that travel with a transaction.

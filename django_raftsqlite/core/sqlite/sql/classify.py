@@ -1,4 +1,4 @@
-"""The classification of statements by kind, and the refusal of SQL that cannot be replicated.
+"""The classification of statements by kind, and the refusal of the kinds that cannot be replicated.
 
 A statement is classified in the process that issues it, before it is sent to the cluster.
 """
@@ -7,24 +7,20 @@ from __future__ import annotations
 
 import enum
 import re
-from collections.abc import Callable
-from contextlib import closing
-from dataclasses import dataclass, field
-from functools import cache
+from dataclasses import dataclass
 from itertools import dropwhile, islice, pairwise
 from typing import Final
 
 import apsw
 
 from ...common.removed import instead_of_concurrent
-from ...common.unhooked import UnhookedConnection
 from ...exceptions import NotSupportedError, ProgrammingError
-from .. import forking
 from ..determinism.connections import SQLiteConnection
 from ..determinism.functions import COUNTING
 from ..tables import PREFIX
-from ..text import DML, MAX_CACHED_LENGTH, Token, comments, has_keyword, is_blank, quoted, tokens, traits
+from ..text import DML, MAX_CACHED_LENGTH, Token, comments, has_keyword, quoted, tokens, traits
 from . import pragmas
+from .compiling import STACKED, Actions, actions_of
 from .definitions import check_definition
 from .pragmas import Rule
 
@@ -36,8 +32,6 @@ FOR_UPDATE_SKIP_LOCKED: Final = "/* raftsqlite: for update skip locked */"
 _MARKERS: Final = frozenset({FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED})
 _CACHE_SIZE: Final = 4096
 _IN_NAME: Final = re.compile(r"\bIN\b(?!\s*\()", re.IGNORECASE)
-_SUSPECT: Final = re.compile("dbstat|pragma_|sqlite_stat[14]|sqlite_dbpage|fts5_locale")
-_STACKED: Final = "You can only execute one statement at a time."
 
 
 class Kind(enum.Enum):
@@ -130,7 +124,7 @@ def _classify(connection: apsw.Connection, sql: str) -> Classified:
         case "BEGIN":
             return _begin(connection, sql, verb)
         case "COMMIT" | "END" | "ROLLBACK" | "SAVEPOINT" | "RELEASE" | "ATTACH" | "DETACH" | "VACUUM":
-            _prepare(connection, sql)  # which checks the syntax
+            actions_of(connection, sql)  # which checks the syntax
             return _by_verb(sql, verb)
         case "PRAGMA":
             return _pragma(connection, sql, verb)
@@ -139,7 +133,7 @@ def _classify(connection: apsw.Connection, sql: str) -> Classified:
 
 def _read(connection: apsw.Connection, sql: str, verb: str) -> Classified:
     if ";" in sql:
-        _prepare(connection, sql)
+        actions_of(connection, sql)
     return classify_read(sql, verb)
 
 
@@ -165,13 +159,19 @@ def markers(sql: str) -> dict[int, str]:
 
 def may_count(sql: str) -> bool:
     """Return whether the text calls `changes()`, `total_changes()` or `last_insert_rowid()`."""
+    return bool(counters_called(sql))
+
+
+def counters_called(sql: str) -> frozenset[str]:
+    """Return those of these three functions that the text calls."""
     folded = sql.lower()
     if "changes" not in folded and "last_insert_rowid" not in folded:
-        return False
+        return frozenset()
     words = list(tokens(folded))
-    return any(
-        name.name in COUNTING and opening.text == "(" and closing.text in {")", "*", "all", "distinct"}
+    return frozenset(
+        name.name
         for name, opening, closing in zip(words, words[1:], words[2:], strict=False)
+        if name.name in COUNTING and opening.text == "(" and closing.text in {")", "*", "all", "distinct"}
     )
 
 
@@ -189,7 +189,7 @@ def _begin(connection: apsw.Connection, sql: str, verb: str) -> Classified:
     words = [token.text.upper() for token in tokens(sql) if token.text != ";"]
     if words[1:2] == ["CONCURRENT"]:
         raise NotSupportedError(instead_of_concurrent("BEGIN CONCURRENT", "Write BEGIN"))
-    _prepare(connection, sql)  # which checks the syntax
+    actions_of(connection, sql)  # which checks the syntax
     mode = words[1] if words[1:2] in (["IMMEDIATE"], ["EXCLUSIVE"]) else "DEFERRED"
     return Classified(Kind.BEGIN, verb, begin_mode=mode)
 
@@ -243,7 +243,7 @@ def _single_statement(sql: str) -> list[Token]:
     """Return the tokens of a statement without its semicolons. Raises ProgrammingError if another one follows."""
     words = list(tokens(sql))
     if any(before.text == ";" != word.text for before, word in pairwise(dropwhile(lambda w: w.text == ";", words))):
-        raise ProgrammingError(_STACKED)
+        raise ProgrammingError(STACKED)
     return [word for word in words if word.text != ";"]
 
 
@@ -272,7 +272,7 @@ def _write(connection: apsw.Connection, sql: str, verb: str) -> Classified:
     if verb == "CREATE":
         check_definition(connection, sql)
     try:
-        details = _prepare(connection, sql)
+        details = actions_of(connection, sql)
     except apsw.SQLError as error:
         if not (str(error).endswith("because it is a view") or str(error).startswith("no such trigger: ")):
             raise
@@ -281,54 +281,27 @@ def _write(connection: apsw.Connection, sql: str, verb: str) -> Classified:
         return _read(connection, sql, "SELECT")  # WITH replace AS (...) SELECT
     if details.schemas - {"main"}:
         return _private_write(sql, verb, details)
-    if why := _refusal(connection, sql, details):
-        raise NotSupportedError(why)
     return Classified(
         Kind.WRITE,
         verb,
         dml=verb in DML,
         insert=traits(sql).insert,
         functions=_collations(sql) | details.functions,
-        tables=frozenset(details.changed),
+        tables=details.changed,
         updated=frozenset(details.updated),
         selects=_selects(sql, verb, prepared=details.selects),
-        counting=not COUNTING.isdisjoint(details.functions),
+        counting=may_count(sql),
     )
 
 
-def has_physical_reads(connection: apsw.Connection) -> bool:
-    """Return whether a view or trigger may read a table whose content differs between nodes."""
-    found = connection.execute("SELECT sql FROM sqlite_schema WHERE NOT rootpage AND instr(lower(sql), 'pragma_')")
-    return any(_by_text(str(sql)).physical for (sql,) in found.fetchall())
-
-
-def dry_run_refusal(connection: apsw.Connection, sql: str, is_schema_suspect: Callable[[], bool]) -> str:
-    """Return why a write cannot be replicated, if so. Unlike a reader, a dry run sees triggers and its own schema."""
-    may_store = traits(sql).dml or (traits(sql).verb == "CREATE" and not has_keyword(sql, "TRIGGER"))
-    is_suspect = may_store and (is_schema_suspect() or _SUSPECT.search(sql.lower()))
-    return _refusal(connection, sql, _prepare_once(connection, sql)) if is_suspect else ""
-
-
-def _refusal(connection: apsw.Connection, sql: str, used: _Prepared) -> str:
-    own = [table for table in used.changed if table.startswith("sqlite_") and table != "sqlite_sequence"]
-    if own and traits(sql).dml:
-        return f"{min(own)} is SQLite's own table; changes take effect only after a restart. Run ANALYZE instead."
-    if used.physical:
-        return f"{min(used.physical)} differs between nodes; read it first, and pass what you read as a parameter."
-    if "load_extension" in used.functions:
-        return "load_extension() cannot be replicated; register functions with OPTIONS['functions']."
-    if _calls(sql, "fts5_locale") and not _of_modules(connection, used.changed):
-        return "fts5_locale() differs between nodes: a write may pass its result only to an FTS5 table."
-    return ""
-
-
-def _private_write(sql: str, verb: str, details: _Prepared) -> Classified:
+def _private_write(sql: str, verb: str, details: Actions) -> Classified:
     if "main" in details.written:
         raise NotSupportedError(
             "A replicated write cannot use temporary or attached tables: only this connection has them. Copy the"
             " rows through the application, or use a common table expression."
         )
-    if details.writes_within and details.counts_within:
+    writes_within = bool(details.changes.keys() - {None})
+    if writes_within and any(within and "changes" in names for within, names in details.calls.items()):
         raise NotSupportedError("A temporary trigger that writes cannot use changes(). Use EXISTS or an upsert.")
     counting = not COUNTING.isdisjoint(details.functions)
     return Classified(Kind.LOCAL, verb, dml=verb in DML, insert=traits(sql).insert, private=True, counting=counting)
@@ -338,19 +311,6 @@ def _is_internal(token: Token, verb: str) -> bool:
     """Return whether a token may name one of the node's own tables. SQLite accepts a string as a name."""
     is_text = token.kind == "string" and verb in DML and not token.name.isidentifier()
     return token.name.lower().startswith(PREFIX) and not is_text
-
-
-def _calls(sql: str, function: str) -> bool:
-    """Return whether the text calls a function, even in a trigger's body, which the authorizer does not report."""
-    return function in sql.lower() and any(
-        name.name.lower() == function and following.text == "(" for name, following in pairwise(tokens(sql))
-    )
-
-
-def _of_modules(connection: apsw.Connection, tables: set[str]) -> bool:
-    """Return whether ``tables`` is not empty and contains only virtual tables."""
-    rows = connection.execute("SELECT lower(name) FROM sqlite_schema WHERE sql LIKE 'CREATE VIRTUAL%'")
-    return bool(tables) and tables <= {name for (name,) in rows}
 
 
 def _collations(sql: str) -> frozenset[str]:
@@ -377,118 +337,11 @@ def _is_in_table(sql: str) -> bool:
     )
 
 
-_ROW_ACTIONS: Final = {apsw.SQLITE_INSERT, apsw.SQLITE_UPDATE, apsw.SQLITE_DELETE}
-_SILENT_ACTIONS: Final = {apsw.SQLITE_SELECT, apsw.SQLITE_READ, apsw.SQLITE_RECURSIVE}
-
-
-@dataclass(slots=True)
-class _Prepared:
-    """The facts that SQLite's authorizer reports about a statement (https://sqlite.org/c3ref/c_alter_table.html).
-
-    - ``schemas`` holds the schemas used ("main", "temp" or an attached one), and ``written`` those written to.
-    - ``altered`` holds the schema of an ALTER TABLE's table.
-    - ``changed`` holds the changed tables, and ``functions`` the called functions, in lower case.
-    - ``physical`` holds the tables read whose content differs between nodes, such as `dbstat`.
-    - ``updated`` holds the (table, column) pairs that the statement sets.
-    - ``selects`` means that SQLite runs a SELECT for the statement.
-    - ``writes_within`` means that a trigger writes, and ``counts_within`` that a trigger or view calls `changes()`.
-    """
-
-    schemas: set[str] = field(default_factory=set)
-    written: set[str] = field(default_factory=set)
-    altered: set[str] = field(default_factory=set)
-    changed: set[str] = field(default_factory=set)
-    functions: set[str] = field(default_factory=set)
-    physical: set[str] = field(default_factory=set)
-    updated: set[tuple[str, str]] = field(default_factory=set)
-    selects: bool = False
-    writes_within: bool = False
-    counts_within: bool = False
-
-    def note(self, action: int, third: str | None, fourth: str | None, schema: str | None, within: object) -> int:
-        """Record an action. This method is SQLite's authorizer."""
-        table = (third or "").lower()
-        name = (fourth or "").lower()
-        self.selects |= action == apsw.SQLITE_SELECT
-        if within:
-            self.writes_within |= action in _ROW_ACTIONS
-            self.counts_within |= action == apsw.SQLITE_FUNCTION and name == "changes"
-        if action == apsw.SQLITE_READ and _is_physical(table):
-            self.physical.add(table)
-        if action == apsw.SQLITE_FUNCTION:
-            self.functions.add(name)
-        elif action == apsw.SQLITE_ALTER_TABLE:
-            self.altered.add(third or "main")
-        elif schema is not None:
-            self.schemas.add(schema)
-            if action in _ROW_ACTIONS:
-                self.changed.add(table)
-            if action == apsw.SQLITE_UPDATE:
-                self.updated.add((table, name))
-            # A table's definition is a row of sqlite_schema or sqlite_temp_schema, so CREATE appears as an INSERT.
-            if action not in _SILENT_ACTIONS:
-                self.written.add(schema)
-        return apsw.SQLITE_OK
-
-
-def _prepare(connection: apsw.Connection, sql: str) -> _Prepared:
-    """Prepare a statement without running it, and collect the actions that SQLite reports to the authorizer.
-
-    Raises apsw.Error, or ProgrammingError if a second statement follows.
-    """
-    try:
-        return _prepare_once(connection, sql)
-    except apsw.SQLError:
-        # SQLite reloads a changed schema when a statement runs, but usually not when preparation fails. Another
-        # connection may have dropped the table that "already exists", so force a reload and try again.
-        connection.execute("SELECT 1 FROM sqlite_schema LIMIT 1").fetchall()
-        return _prepare_once(connection, sql)
-
-
-def _prepare_once(connection: apsw.Connection, sql: str) -> _Prepared:
-    found = _Prepared()
-    tail = ""
-
-    def tracer(_cursor: apsw.Cursor, first: str, _bindings: object) -> bool:
-        nonlocal tail
-        tail = sql[len(first) :]
-        return False
-
-    cursor = connection.cursor()
-    cursor.exec_trace = tracer
-    previous = connection.authorizer
-    connection.authorizer = found.note
-    try:
-        # Bypass the statement cache, because a cached statement would not call the authorizer again.
-        cursor.execute(sql, apsw._null_bindings, can_cache=False)  # type: ignore[attr-defined]
-    except apsw.ExecTraceAbort:
-        pass
-    finally:
-        connection.authorizer = previous
-        cursor.close(True)
-    if not is_blank(tail):
-        raise ProgrammingError(_STACKED)
-    if found.altered:  # A rename also rewrites temporary triggers that mention the table. Only its own schema counts.
-        found.schemas = found.written = found.altered
-    return found
-
-
-def _by_text(sql: str) -> _Prepared:
+def _by_text(sql: str) -> Actions:
     """Estimate from the text alone what a write uses, for a write that a read-only connection cannot prepare.
 
     Such a connection sees no triggers, so it can prepare neither a write to a view nor DROP TRIGGER.
     """
-    names = {token.name.lower() for token in tokens(sql)}
-    return _Prepared({"main"}, {"main"}, functions=names, physical=set(filter(_is_physical, names)), selects=True)
-
-
-def _is_physical(table: str) -> bool:
-    if table.startswith("pragma_"):
-        return table.removeprefix("pragma_") in _all_pragmas() - pragmas.LOGICAL
-    return table in {"dbstat", "sqlite_dbpage"}
-
-
-@cache
-def _all_pragmas() -> frozenset[str]:
-    with forking.opening, closing(UnhookedConnection(":memory:")) as connection:
-        return frozenset(str(name) for (name,) in connection.execute("PRAGMA pragma_list"))
+    actions = Actions({"main"}, {"main"}, selects=True)
+    actions.calls[None] = {token.name.lower() for token in tokens(sql)}
+    return actions

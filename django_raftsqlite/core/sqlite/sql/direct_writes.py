@@ -10,7 +10,7 @@ changed meanwhile.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import islice, pairwise
 from typing import Any, Final
@@ -24,9 +24,11 @@ from ..entry import RowLock
 from ..lock_modes import KEY, LOCKED, SHARED, WHOLE
 from ..service_tables import NOT_DERIVED
 from ..tables import DEFINITIONS, load_number, read_protocol
-from ..text import DML, ONE_ROW, Token, folded, replaces, target_table, tokens, traits, uses_fail
+from ..text import DML, Token, folded, may_name_rowid, replaces, target_table, tokens, traits
 from ..text import names as names_in
 from .classify import Classified, may_count
+from .compiling import Actions, actions_of
+from .dialect import PerStatement, refusal
 from .expressions import COSTLY, SEARCHING, any_long, is_bounded
 
 # Each SQLite function here makes one pass over the input and returns a value of about the same size. The last lines
@@ -67,12 +69,14 @@ class Schema:
     - ``reacting`` holds the ``computing`` tables, and the tables on which a write runs triggers.
     - ``searched`` holds the tables in which deleting a row causes a full scan, for lack of an index on a foreign key.
       ``keys`` holds their referenced (table, column) pairs, whose update causes the same scan.
-    - ``counting`` joins the definitions that may read the connection's counters, such as `changes()`.
+    - ``views_count`` means that a view may read the connection's counters, such as `changes()`, and
+      ``views_name_rowids`` that one may read a rowid.
     - ``borrowing`` maps each table to the functions in its definitions that rely on the C library, such as `sin`.
     - ``indirect`` holds the views, virtual tables and functions through which a SELECT may read unnamed tables.
     - ``parents`` maps a table to those that it refers to, and ``cascades`` to those on which its foreign keys act.
     - ``spreading`` holds the tables and views whose writes may change other tables, apart from our derived ones.
-    - ``failing`` holds the tables whose constraints or triggers resolve a conflict by FAIL.
+    - ``refusals`` has the dialect's verdicts on a reader, ``actions`` what statements do there, and ``hides_rowid``
+      whether their tables have a rowid beside the primary key.
     """
 
     definitions: int
@@ -83,13 +87,16 @@ class Schema:
     reacting: frozenset[str]
     searched: frozenset[str]
     keys: frozenset[tuple[str, str]]
-    counting: str
+    views_count: bool
+    views_name_rowids: bool
     borrowing: dict[str, frozenset[str]]
     indirect: frozenset[str]
     spreading: frozenset[str]
     parents: dict[str, list[str]]
     cascades: dict[str, list[str]]
-    failing: frozenset[str]
+    refusals: PerStatement[str] = field(default_factory=lambda: PerStatement(refusal), compare=False)
+    actions: PerStatement[Actions] = field(default_factory=lambda: PerStatement(actions_of), compare=False)
+    hides_rowid: PerStatement[bool] = field(default_factory=lambda: PerStatement(_hides_rowid), compare=False)
 
     def table_locks(self, sql: str) -> list[RowLock]:
         """Return a lock on each table that a direct write can change, or to whose rows it can refer."""
@@ -102,8 +109,8 @@ class Schema:
         locks = [RowLock(table, WHOLE, LOCKED | KEY) for table in reached]
         return locks + [RowLock(each, WHOLE, SHARED) for each in self.parents.get(reached[0], ()) if verb != "DELETE"]
 
-    def is_direct(self, sql: str, found: Classified, parameters: Any = ()) -> bool:
-        """Return whether a write may enter the log without a dry run."""
+    def is_direct(self, reader: Callable[[], SQLiteConnection], sql: str, found: Classified, parameters: Any) -> bool:
+        """Return whether a write may enter the log without a dry run. ``reader`` lends a reader with no open read."""
         verb = found.keyword
         if found.selects or (not found.functions.isdisjoint(SEARCHING) and any_long(parameters)):
             return False
@@ -113,12 +120,20 @@ class Schema:
                 and found.tables.isdisjoint(self.reacting)
                 and (found.tables.isdisjoint(self.searched) or not self._removes_keys(sql, found))
                 and (found.functions.isdisjoint(COSTLY) or is_bounded(sql))
+                and self._is_in_dialect(reader, sql)
             )
         if verb == "REINDEX":
             return not self.computing
         if verb in {"CREATE", "ALTER", "DROP"}:
             return self._is_direct_definition(sql, verb)
         return True
+
+    def _is_in_dialect(self, reader: Callable[[], SQLiteConnection], sql: str) -> bool:
+        """Judge a write that runs no trigger. The dry run of a refused one has the last word."""
+        try:
+            return not self.refusals.get(reader, sql)
+        except apsw.SQLError:
+            return True  # it cannot be sent either, or only after a change of the schema, which apply notices
 
     def _is_direct_definition(self, sql: str, verb: str) -> bool:
         # A direct write is prepared on a read-only connection, which cannot prepare DROP TRIGGER.
@@ -129,18 +144,8 @@ class Schema:
         return concerned.isdisjoint(names) and self.plain.issuperset(_calls(sql)) and is_bounded(sql)
 
     def may_hide_counting(self, sql: str) -> bool:
-        """Return whether a statement may read the connection's counters through a trigger, default or view."""
-        if self.counting and traits(sql).dml and target_table(sql).lower() in self.reacting:
-            return True
-        may_select = "CREATE VIEW" in self.counting and (not traits(sql).insert or "select" in sql.lower())
-        return may_select and not self.indirect.isdisjoint(names_in(sql))
-
-    def may_keep_rows(self, sql: str) -> bool:
-        """Return whether a statement that violates a constraint may keep its earlier rows."""
-        if not (traits(sql).dml and (self.failing or uses_fail(sql))):
-            return False
-        is_failing = uses_fail(sql) or target_table(sql) in self.failing
-        return target_table(sql).lower() in self.reacting or (is_failing and not ONE_ROW.fullmatch(sql))
+        """Return whether a query may read the connection's counters through a view."""
+        return self.views_count and not self.indirect.isdisjoint(names_in(sql))
 
     def _removes_keys(self, sql: str, classified: Classified) -> bool:
         return classified.keyword == "DELETE" or replaces(sql) or not classified.updated.isdisjoint(self.keys)
@@ -154,6 +159,11 @@ class Schema:
         return frozenset(
             name for table, names in self.borrowing.items() if anywhere or table in found.tables for name in names
         )
+
+
+def _hides_rowid(connection: SQLiteConnection, sql: str) -> bool:
+    keyed = "SELECT 1 FROM pragma_table_list(?1), pragma_index_list(?1) WHERE origin = 'pk' AND NOT wr"
+    return bool(connection.execute(keyed, (target_table(sql),)).fetchall())
 
 
 def redefined_names(sql: str) -> frozenset[str]:
@@ -221,7 +231,7 @@ def _read(connection: SQLiteConnection, known: KnownSchema) -> Schema:
     query = f"SELECT type, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL AND {NOT_DERIVED}"
     stored: Any = connection.execute(query).fetchall()
     rows = [(kind, table.lower(), sql) for kind, table, sql in stored]
-    running, computing, counting, borrowing = _code_in(rows, direct)
+    running, computing, borrowing = _code_in(rows, direct)
     references = known.foreign_keys(connection, stored, cookie)
     acting = [(parent, child) for parent, child, acts, _ in references if acts]
     searched = _with_parents({parent for parent, _, _, indexed in references if not indexed}, acting)
@@ -229,6 +239,7 @@ def _read(connection: SQLiteConnection, known: KnownSchema) -> Schema:
     keys: Any = ((table, key) for table in searched for (key,) in connection.execute(_KEYS, (table,)))
     reacting = _with_parents(running | computing, acting)
     views = _views_and_virtual_tables(stored)
+    view_definitions = [sql for kind, _, sql in rows if kind == "view"]
     modules: Any = connection.execute("SELECT lower(name) FROM pragma_module_list WHERE name NOT LIKE 'json%'")
     indirect = connection.registry.foreign.union(views, *modules)
     spreading = views | _tables_that_change_others(stored, acting)
@@ -241,27 +252,26 @@ def _read(connection: SQLiteConnection, known: KnownSchema) -> Schema:
         reacting,
         searched,
         frozenset(keys),
-        counting,
+        any(may_count(sql) for sql in view_definitions),
+        any(may_name_rowid(sql) for sql in view_definitions),
         borrowing,
         indirect,
         spreading,
         _grouped((child, parent) for parent, child, *_ in references),
         _grouped(acting),
-        frozenset(folded(table) for _, table, sql in stored if uses_fail(sql)),
     )
 
 
 def _code_in(
     rows: list[tuple[str, str, str]], direct: frozenset[str]
-) -> tuple[set[str], set[str], str, dict[str, frozenset[str]]]:
+) -> tuple[set[str], set[str], dict[str, frozenset[str]]]:
     """Sort the definitions in ``rows`` by the code that they run, given the functions that are ``direct``.
 
-    Return the tables that run statements or read counters, those that compute with other functions, the definitions
-    that read counters, and each table's functions that rely on the C library.
+    Return the tables that run statements or read counters, those that compute with other functions, and each table's
+    functions that rely on the C library.
     """
     running = set()
     computing = set()
-    counting = ""
     borrowing: dict[str, frozenset[str]] = {}
     for kind, table, sql in rows:
         calls, bounded, counts, c_functions = _examine(sql)
@@ -269,10 +279,9 @@ def _code_in(
             running.add(table)
         elif sql.startswith("CREATE VIRTUAL") or not (bounded and calls <= direct):
             computing.add(table)
-        counting += f"{sql}\n" if counts else ""
         if c_functions:
             borrowing[table] = c_functions.union(borrowing.get(table, ()))
-    return running, computing, counting, borrowing
+    return running, computing, borrowing
 
 
 def _replacing_tables(rows: list[tuple[str, str, str]], among: frozenset[str]) -> set[str]:

@@ -6,7 +6,7 @@ An unlisted pragma is refused, because a pragma that SQLite adds later may chang
 from __future__ import annotations
 
 import enum
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 import apsw
@@ -108,10 +108,12 @@ class StatePragmas:
 
     Setting a pragma expires every prepared statement, so the values are cached and only changes are set. There are
     two methods because `foreign_keys` must be set outside a transaction, and `defer_foreign_keys` within one.
+    ``on_change`` is called before a pragma is set.
     """
 
-    def __init__(self, connection: apsw.Connection) -> None:
+    def __init__(self, connection: apsw.Connection, on_change: Callable[[], object] = lambda: None) -> None:
         self._connection = connection
+        self._on_change = on_change
         self._present: dict[str, int] = {}
 
     def set_outside(self, state: Mapping[str, int]) -> None:
@@ -157,6 +159,7 @@ class StatePragmas:
     def _set(self, name: str, state: Mapping[str, int]) -> None:
         value = state.get(name, STATE[name])
         if self._present.get(name) != value:
+            self._on_change()
             self._present.pop(name, None)  # the pragma acts when prepared, even if then interrupted
             self._connection.execute(f"PRAGMA {name} = {value:d}")
             self._present[name] = value

@@ -86,6 +86,7 @@ class TableKeys:
     has_triggers: bool
     ignores_collisions: bool
     replaces_rows: bool
+    resolves_by_fail: bool
     unique_columns: frozenset[str]
     has_immediate_parents: bool
     is_plain: bool
@@ -179,6 +180,7 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
         has_triggers=has_triggers,
         ignores_collisions=("CONFLICT", "IGNORE") in pairwise(words),
         replaces_rows=("CONFLICT", "REPLACE") in pairwise(words),
+        resolves_by_fail=("CONFLICT", "FAIL") in pairwise(words),
         unique_columns=_unique_columns(connection, table, described, uniques, sql_of["TABLE"]),
         has_immediate_parents=has_immediate_parents,
         is_plain=not (has_triggers or resolves_conflicts or has_immediate_parents),

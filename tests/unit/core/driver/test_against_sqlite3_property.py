@@ -25,13 +25,13 @@ CREATE TABLE c(id integer PRIMARY KEY, a integer REFERENCES a(id) DEFERRABLE INI
 CREATE TABLE log(x);
 CREATE TRIGGER stop BEFORE DELETE ON a WHEN old.u = 3 BEGIN SELECT RAISE(ABORT, 'no'); END;
 CREATE TRIGGER stop_all BEFORE UPDATE ON a WHEN new.u = 4 BEGIN SELECT RAISE(ROLLBACK, 'never'); END;
-CREATE TRIGGER keep BEFORE UPDATE ON a WHEN new.u = 5 BEGIN SELECT RAISE(FAIL, 'half'); END;
+CREATE TRIGGER keep BEFORE UPDATE ON a WHEN new.u = 5 BEGIN SELECT RAISE(IGNORE); END;
 INSERT INTO a(id, u) VALUES (1, 1), (2, 2);
 """
 
 numbers = st.integers(0, 6)
 names = st.sampled_from(["s", "t", "S"])
-conflicts = st.sampled_from(["", "OR ABORT ", "OR FAIL ", "OR IGNORE ", "OR REPLACE ", "OR ROLLBACK "])
+conflicts = st.sampled_from(["", "OR ABORT ", "OR IGNORE ", "OR REPLACE ", "OR ROLLBACK "])
 
 Call = tuple[str, tuple[Any, ...]]
 

@@ -96,7 +96,7 @@ def test_one_that_was_tried_answers_as_any_other(db: dbapi.Connection, node: Dir
 @pytest.mark.parametrize(
     "sql",
     [
-        "INSERT OR FAIL INTO t(a) SELECT x FROM source",
+        "INSERT OR ABORT INTO t(a) SELECT x FROM source",
         "INSERT OR ROLLBACK INTO t(a) SELECT x FROM source",
         "INSERT OR IGNORE INTO t(a) SELECT x FROM source",
         "INSERT OR REPLACE INTO t(a) SELECT x FROM source",
@@ -108,11 +108,10 @@ def test_one_that_was_tried_answers_as_any_other(db: dbapi.Connection, node: Dir
     ],
 )
 def test_an_error_keeps_what_it_keeps_on_sqlite3(db: dbapi.Connection, sql: str) -> None:
-    """OR FAIL and RAISE(FAIL) keep the rows before the one that failed, all others none."""
     script = """
         CREATE TABLE source(x); INSERT INTO source VALUES (8), (9), (1), (7);
         CREATE TABLE failing(x);
-        CREATE TRIGGER r AFTER INSERT ON failing WHEN new.x = 1 BEGIN SELECT RAISE(FAIL, 'no'); END;
+        CREATE TRIGGER r AFTER INSERT ON failing WHEN new.x = 1 BEGIN SELECT RAISE(ABORT, 'no'); END;
         CREATE TABLE child(t REFERENCES t(id));
         CREATE TABLE late(t REFERENCES t(id) DEFERRABLE INITIALLY DEFERRED);
     """

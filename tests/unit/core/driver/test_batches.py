@@ -218,7 +218,7 @@ STATEMENTS = [
     "INSERT INTO t(a, b) VALUES ({n}, {m})",
     "INSERT OR IGNORE INTO t(a) VALUES ({n})",
     "INSERT OR REPLACE INTO t(id, a) VALUES ({m}, {n})",
-    "INSERT OR FAIL INTO t(a) VALUES ({n}), ({m})",
+    "INSERT OR ABORT INTO t(a) VALUES ({n}), ({m})",
     "INSERT OR ROLLBACK INTO t(a) VALUES ({n})",
     "INSERT INTO t(a, b) VALUES ({n}, 'bad')",
     "INSERT INTO t(a) VALUES ({n}) RETURNING a, b",

@@ -305,11 +305,6 @@ def constraints(p: Probe) -> None:
 
 
 @case
-def or_fail_keeps_the_rows_before(p: Probe) -> None:
-    p.run("INSERT OR FAIL INTO item(id) VALUES (70), (71), (1), (72)").query("SELECT id FROM item")
-
-
-@case
 def positional_parameters(p: Probe) -> None:
     p.query("SELECT ?, ?", (1, "a")).query("SELECT ?, ?", [1, "a"]).query("SELECT ?2, ?1", (1, 2)).query(
         "SELECT ?", "a"
@@ -467,13 +462,6 @@ def an_error_leaves_the_transaction_open(p: Probe) -> None:
 def or_rollback_ends_the_transaction(p: Probe) -> None:
     p.run("BEGIN").run("INSERT INTO log VALUES (1)").run("INSERT OR ROLLBACK INTO item(id) VALUES (1)")
     p.run("COMMIT").query("SELECT * FROM log").run("INSERT INTO log VALUES (2)").query("SELECT * FROM log")
-
-
-@case
-def or_fail_in_a_transaction(p: Probe) -> None:
-    p.run("BEGIN").run("INSERT OR FAIL INTO item(id) VALUES (70), (1), (72)").run("COMMIT").query(
-        "SELECT id FROM item"
-    )
 
 
 @case

@@ -85,46 +85,15 @@ PROGRAMS = {
         "CREATE UNIQUE INDEX one ON parent(length(name))",
         ASK,
     ),
-    "in a trigger and in a column's default": (
-        "INSERT INTO parent VALUES (7, 'a'), (8, 'b')",
-        "CREATE TABLE asks(x, rowid_before DEFAULT (last_insert_rowid()), changes_before DEFAULT (changes()))",
-        "INSERT INTO asks(x) VALUES (1)",
-        "INSERT INTO asks(x) VALUES (2), (3)",
-        "CREATE TRIGGER t AFTER INSERT ON parent BEGIN"
-        " INSERT INTO child VALUES (last_insert_rowid(), changes(), new.id); END",
-        "CREATE TRIGGER u AFTER UPDATE ON parent BEGIN INSERT INTO child(parent) VALUES (last_insert_rowid()); END",
-        "INSERT INTO parent VALUES (20, 'c')",
-        "UPDATE parent SET name = 'd' WHERE id = 7",
-        "SELECT last_insert_rowid(), changes()",
-        "BEGIN",
-        "UPDATE parent SET name = 'e' WHERE id = 7",
-        "INSERT INTO asks(x) VALUES (4)",
-        "COMMIT",
-        "SELECT * FROM asks",
-        "DROP TABLE asks",
-    ),
-    "before and after a trigger's step that changes no row": (
-        "CREATE TRIGGER tally AFTER INSERT ON parent BEGIN"
-        " INSERT INTO child VALUES (new.id, changes(), total_changes());"
-        " UPDATE pair SET n = n + 1 WHERE name = substr(new.name, 1, 1);"
-        " INSERT INTO pair SELECT substr(new.name, 1, 1), 1 WHERE changes() = 0; END",
+    "in a write that fires a trigger": (
+        "CREATE TRIGGER tally AFTER INSERT ON parent BEGIN UPDATE pair SET n = n + 1; END",
         "INSERT INTO parent VALUES (1, 'a')",
         "INSERT INTO parent VALUES (2, 'b'), (3, 'bb'), (4, 'c' || changes())",
         "INSERT INTO parent VALUES (5, 'd' || changes())",
-        "BEGIN",
-        "INSERT INTO parent VALUES (6, 'e'), (7, 'ee')",
-        "INSERT INTO parent VALUES (8, 'a')",
-        "INSERT INTO parent VALUES (9, 'aa')",
-        "COMMIT",
-        "UPDATE child SET total = 0",
-        "DROP TRIGGER tally",
     ),
-    "in a trigger that guards a stock": (
-        "INSERT INTO pair VALUES ('stock', 1)",
-        "CREATE TRIGGER sell BEFORE INSERT ON parent BEGIN UPDATE pair SET n = n - 1 WHERE n > 0;"
-        " SELECT RAISE(ABORT, 'sold out') WHERE changes() = 0; END",
-        "INSERT INTO parent VALUES (1, 'a')",
-        "INSERT INTO parent VALUES (2, 'b')",
+    "in a write's common table expression": (
+        "INSERT INTO parent VALUES (7, 'a'), (8, 'b')",
+        f"WITH latest AS ({ASK}) INSERT INTO child SELECT * FROM latest",
     ),
     "in views": (
         f"CREATE VIEW latest AS {ASK}",
@@ -136,7 +105,6 @@ PROGRAMS = {
         "INSERT INTO parent VALUES (9, 'c')",
         "SELECT * FROM latest",
         "COMMIT",
-        "INSERT INTO child SELECT * FROM latest",
     ),
     "in a view, before any row has changed": (
         f"CREATE VIEW latest AS {ASK}",
@@ -179,29 +147,6 @@ PROGRAMS = {
         "INSERT INTO mine VALUES (1)",
         "SELECT * FROM mine",
     ),
-    "in a trigger and a default of the same transaction": (
-        "INSERT INTO parent VALUES (7, 'a')",
-        "BEGIN",
-        "CREATE TRIGGER tally BEFORE INSERT ON parent BEGIN"
-        " INSERT INTO child VALUES (last_insert_rowid(), changes(), 0);"
-        " UPDATE pair SET n = n + 1 WHERE name = new.name;"
-        " INSERT INTO pair SELECT new.name, 1 WHERE changes() = 0; END",
-        "INSERT INTO parent VALUES (1, 'b')",
-        "INSERT INTO parent VALUES (2, 'c')",
-        "CREATE TABLE asks(x, before DEFAULT (last_insert_rowid()))",
-        "INSERT INTO asks(x) VALUES (1)",
-        "COMMIT",
-        "SELECT * FROM asks",
-    ),
-    "in an old trigger that a new one fires": (
-        "CREATE TRIGGER tally AFTER INSERT ON parent BEGIN UPDATE pair SET n = n + 1 WHERE name = new.name;"
-        " INSERT INTO pair SELECT new.name, 1 WHERE changes() = 0; END",
-        "BEGIN",
-        "CREATE TRIGGER g AFTER INSERT ON child BEGIN INSERT INTO parent(name) VALUES (new.parent); END",
-        "INSERT INTO child(parent) VALUES ('a')",
-        "INSERT INTO child(parent) VALUES ('b')",
-        "COMMIT",
-    ),
 }
 
 
@@ -222,53 +167,6 @@ def test_they_answer_as_on_sqlite3(connection: dbapi.Connection, name: str) -> N
         assert answers(connection, PROGRAMS[name]) == answers(theirs, PROGRAMS[name])
     finally:
         theirs.close()
-
-
-@pytest.mark.parametrize("begin", ["SELECT 1", "BEGIN"])
-@pytest.mark.parametrize(
-    ("definition", "verb"),
-    [
-        ("CREATE TABLE t(x UNIQUE)", "INSERT OR FAIL"),
-        ("CREATE TABLE t(x UNIQUE ON CONFLICT FAIL)", "INSERT"),
-        (
-            "CREATE TABLE t(x);"
-            "CREATE TRIGGER g BEFORE INSERT ON t WHEN new.x IN t BEGIN SELECT RAISE(FAIL, 'again'); END",
-            "INSERT",
-        ),
-    ],
-)
-def test_changes_warns_that_it_omits_the_rows_which_a_failed_write_kept(connection, definition, verb, begin) -> None:
-    connection.executescript(definition)
-    connection.execute(begin)
-    with pytest.raises(dbapi.IntegrityError):
-        connection.execute(f"{verb} INTO t VALUES (1), (2), (1)")
-    assert connection.execute("SELECT count(*) FROM t").fetchall() == [(2,)]
-    with pytest.warns(RuntimeWarning, match="omit any rows that FAIL has kept"):
-        assert connection.execute("SELECT changes()").fetchall() == [(0,)]
-    connection.execute("INSERT INTO t VALUES (3)")
-    assert connection.execute("SELECT changes(), last_insert_rowid()").fetchall() == [(1, 3)]
-
-
-@pytest.mark.parametrize("begin", ["SELECT 1", "BEGIN"])
-@pytest.mark.parametrize(
-    ("definition", "sql"),
-    [
-        ("SELECT 1", "SELECT last_insert_rowid()"),
-        ("CREATE VIEW v AS SELECT changes()", "SELECT * FROM v"),
-        ("CREATE TEMP VIEW v AS SELECT changes()", "SELECT * FROM v"),
-        ("CREATE VIEW v AS SELECT changes()", "INSERT INTO t SELECT * FROM v"),
-        ("CREATE TABLE u(x DEFAULT (changes()))", "INSERT INTO u DEFAULT VALUES"),
-        ("CREATE TRIGGER g BEFORE DELETE ON t BEGIN SELECT changes(); END", "DELETE FROM t"),
-    ],
-)
-def test_every_way_to_read_the_counters_warns_after_fail(connection, definition, sql, begin) -> None:
-    connection.executescript(f"CREATE TABLE t(x UNIQUE); {definition}")
-    connection.execute("SELECT 1" if "TEMP" in definition else begin)
-    with pytest.raises(dbapi.IntegrityError):
-        connection.execute("INSERT OR FAIL INTO t VALUES (1), (2), (1)")
-    assert connection.execute("SELECT count(*) FROM t").fetchall() == [(2,)]
-    with pytest.warns(RuntimeWarning, match="any rows that FAIL has kept"):
-        connection.execute(sql)
 
 
 @pytest.mark.parametrize("count", ["changes()", "(SELECT * FROM latest)"])
@@ -304,38 +202,6 @@ def test_they_answer_in_a_view_that_another_process_has_created(connection, node
     assert connection.execute("SELECT * FROM latest").fetchall() == [(9, 1, 3) if before[1:] else (8, 2, 2)]
 
 
-@pytest.mark.filterwarnings("error")
-def test_changes_does_not_warn_after_a_write_that_kept_nothing(connection: dbapi.Connection) -> None:
-    connection.executescript("CREATE TABLE t(fail UNIQUE); CREATE TABLE other(x UNIQUE ON CONFLICT FAIL)")
-    with pytest.raises(dbapi.IntegrityError):
-        connection.execute("INSERT INTO t(fail) VALUES (1), (2), (1)")
-    assert connection.execute("SELECT changes(), count(*) FROM t").fetchall() == [(0, 0)]
-
-
-def test_a_triggers_steps_count_at_read_committed(site) -> None:
-    site.plain.executescript("""
-        CREATE TABLE sale(id INTEGER PRIMARY KEY, item);
-        CREATE TABLE tally(item PRIMARY KEY, n);
-        CREATE TRIGGER sold AFTER INSERT ON sale WHEN changes() BEGIN
-            UPDATE tally SET n = n + 1 WHERE item = new.item;
-            INSERT INTO tally SELECT new.item, 1 WHERE changes() = 0;
-        END""")
-    ours = site.begin("INSERT INTO tally VALUES ('a', 0), ('z', 0)", "INSERT INTO sale(item) VALUES ('a'), ('b')")
-    ours.execute("INSERT INTO sale(item) VALUES ('c'), ('a')")
-    site.rows("INSERT INTO unrelated VALUES (4)")
-    ours.execute("COMMIT")
-    assert site.rows("SELECT item, n FROM tally ORDER BY item") == [("a", 2), ("b", 1), ("c", 1), ("z", 0)]
-
-
-def test_a_write_whose_trigger_reads_the_count_asks_to_set_it(config) -> None:
-    with closing(DirectNode(config)) as node, closing(dbapi.connect(config, node=node)) as connection:
-        connection.execute("CREATE TABLE t(x)")
-        connection.execute("CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT changes(); END")
-        connection.execute("INSERT INTO t VALUES (1), (2)")
-        connection.execute("INSERT INTO t VALUES (3)")
-        assert node.submitted[-1].statements[-1].counts.changes == ~2
-
-
 def test_a_view_does_not_show_the_counters_of_a_closed_connection(connect) -> None:
     with closing(connect()) as earlier:
         for sql in (*SCHEMA, f"CREATE VIEW latest AS {ASK}", "INSERT INTO parent VALUES (7, 'a')"):
@@ -352,15 +218,6 @@ def test_they_answer_after_an_unclosed_connection_was_collected(connect, node: D
     del cycle
     gc.collect()
     assert connect().execute(ASK).fetchall() == [(0, 0, 0)]
-
-
-def test_a_transaction_notices_a_trigger_that_another_process_has_created(connection, node: DirectNode) -> None:
-    for sql in (*SCHEMA, "INSERT INTO parent VALUES (7, 'a')"):
-        connection.execute(sql)
-    node.foreign(f"CREATE TRIGGER g BEFORE INSERT ON pair BEGIN {KEEP}; END")
-    for sql in ("BEGIN", "INSERT INTO pair VALUES ('a', 1)", "COMMIT"):
-        connection.execute(sql)
-    assert connection.execute("SELECT * FROM child").fetchall() == [(7, 1, 1)]
 
 
 class TestATransactionThatIsRunAgain:

@@ -9,7 +9,7 @@ from unittest import mock
 import apsw
 import pytest
 
-from django_raftsqlite import metrics
+from django_raftsqlite import dbapi, metrics
 from django_raftsqlite.backend.gateway.batches import sender
 from django_raftsqlite.core.driver.locking.statements import LockingStatement
 from django_raftsqlite.core.driver.read_committed import transaction, under_lease
@@ -269,7 +269,7 @@ def test_a_rollback_to_a_savepoint_frees_its_rows_and_keeps_the_others(site):
 def test_a_failed_statement_leaves_no_rows(site):
     holder = site.begin(FIRST)
     with pytest.raises(IntegrityError):
-        holder.execute("INSERT OR FAIL INTO item (name) VALUES ('x'), ('a')")
+        holder.execute("INSERT INTO item (name) VALUES ('x'), ('a')")
     holder.commit()
     assert site.rows("SELECT count(*), sum(n) FROM item") == [(3, 1)]
 
@@ -731,7 +731,7 @@ def test_a_given_rowid_beside_the_primary_key_is_stored(site, name):
 @pytest.mark.parametrize(
     "ask", [None, "SELECT last_insert_rowid()", "INSERT INTO keyless VALUES (last_insert_rowid())"]
 )
-def test_asking_for_a_rowid_that_may_change_gives_a_warning(site, ask, is_autocommit):
+def test_asking_for_a_rowid_that_may_change_is_refused(site, ask, is_autocommit):
     site.plain.executescript("CREATE TABLE tag (name TEXT PRIMARY KEY); INSERT INTO tag VALUES ('locked')")
     site.begin("DELETE FROM tag")
     holder = site.begin()
@@ -740,7 +740,7 @@ def test_asking_for_a_rowid_that_may_change_gives_a_warning(site, ask, is_autoco
     assert holder.execute("INSERT INTO item (n) VALUES (1)").lastrowid
     cursor = holder.execute("INSERT INTO tag VALUES ('mine')")
     assert holder.execute("SELECT changes()").fetchall() == [(1,)]
-    with pytest.warns(RuntimeWarning, match=r"test_read_committed.py:\d+.*RETURNING rowid"):
+    with pytest.raises(dbapi.NotSupportedError, match="RETURNING rowid"):
         assert holder.execute(ask) if ask else cursor.lastrowid
 
 
@@ -752,12 +752,12 @@ def test_asking_for_a_rowid_that_may_change_gives_a_warning(site, ask, is_autoco
         " BEGIN INSERT INTO keyless VALUES (LAST_INSERT_ROWID()); END",
     ],
 )
-def test_a_default_or_trigger_that_asks_for_a_rowid_that_may_change_gives_a_warning(site, schema):
+def test_a_default_or_trigger_that_asks_for_a_rowid_that_may_change_is_refused(site, schema):
     site.plain.executescript(f"CREATE TABLE tag (name TEXT PRIMARY KEY); {schema}")
     holder = site.begin("INSERT INTO item (n) VALUES (1)")
     holder.execute("INSERT INTO tag VALUES ('mine')")
     holder.execute("UPDATE item SET n = 2")  # this does not ask
-    with pytest.warns(RuntimeWarning, match="RETURNING rowid"):
+    with pytest.raises(dbapi.NotSupportedError, match="only the write itself may call it"):
         holder.execute("INSERT INTO note (n) VALUES (1)")
 
 

@@ -613,10 +613,10 @@ def test_or_rollback_ends_the_transaction_and_frees_the_lease(db: dbapi.Connecti
 
 
 def test_a_failed_statement_that_kept_rows_is_sent_too(db: dbapi.Connection, node: DirectNode) -> None:
-    """OR FAIL keeps the rows before the one that failed, on every node."""
+    """Text that is not UTF-8 fails only when it is returned, after the write."""
     db.execute("BEGIN")
-    with pytest.raises(IntegrityError):
-        db.execute("INSERT OR FAIL INTO account VALUES (10, 1), (1, 1), (11, 1)")
+    with pytest.raises(dbapi.OperationalError, match=r"UTF-8|utf-8"):
+        db.execute("INSERT INTO account VALUES (10, 1) RETURNING CAST(x'ff' AS TEXT)")
     db.execute("INSERT INTO note VALUES (1)")
     db.execute("COMMIT")
     assert rows(db, "SELECT id FROM account") == [(1,), (2,), (10,)]

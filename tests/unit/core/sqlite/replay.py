@@ -156,7 +156,7 @@ def is_plain(
 ) -> bool:
     reader = open_reader(Path(replica.machine.path), (registrar,))
     try:
-        return KnownSchema().get(lambda: reader).is_direct(sql, classify(reader, sql), parameters)
+        return KnownSchema().get(lambda: reader).is_direct(lambda: reader, sql, classify(reader, sql), parameters)
     finally:
         reader.close()
 

@@ -252,37 +252,6 @@ class TestRefusals:
         for private in ("INSERT INTO priv SELECT a FROM t", "INSERT INTO other.o VALUES (1)", "DROP TABLE priv"):
             assert classify(reader, private).kind is Kind.LOCAL
 
-    def test_sqlites_own_tables_are_not_written(self, replica: Replica, reader: SQLiteConnection) -> None:
-        """Statistics written by hand act only after a restart: nodes would plan differently."""
-        replica.done("INSERT INTO t(a) VALUES (1)", "ANALYZE")
-        for sql in ("UPDATE sqlite_stat1 SET stat = '1 1'", "DELETE FROM sqlite_stat1"):
-            with pytest.raises(NotSupportedError, match="sqlite_stat1"):
-                classify(reader, sql)
-        with pytest.raises((apsw.SQLError, NotSupportedError)):
-            classify(reader, "DELETE FROM sqlite_schema")
-
-    def test_a_write_cannot_look_at_pages_or_at_its_connection(self, reader: SQLiteConnection) -> None:
-        """How full the file is depends on batches and checkpoints; the schema is the same everywhere."""
-        for source in ("pragma_page_count", "pragma_data_version", "pragma_compile_options", "dbstat"):
-            with pytest.raises(NotSupportedError, match=source):
-                classify(reader, f"INSERT INTO t(a) SELECT x.* FROM (SELECT 1 FROM {source} LIMIT 1) AS x")
-        classify(reader, "INSERT INTO t(a) SELECT name FROM pragma_table_info('t')")
-
-    def test_what_fts5_locale_gives_is_for_fts5_alone(self, reader: SQLiteConnection) -> None:
-        """Its bytes begin with a random number of each connection's."""
-        for sql in (
-            "INSERT INTO t(a) VALUES (fts5_locale('en', 'x'))",
-            "CREATE TABLE u AS SELECT FTS5_LOCALE ('en', 'x') AS a",
-        ):
-            with pytest.raises(NotSupportedError, match="fts5_locale"):
-                classify(reader, sql)
-        assert classify(reader, "INSERT INTO found VALUES (fts5_locale('en', 'x'))").kind is Kind.WRITE
-
-    def test_load_extension_is_refused_in_writes(self, reader: SQLiteConnection) -> None:
-        """No other node would have it."""
-        with pytest.raises(NotSupportedError, match="load_extension"):
-            classify(reader, "INSERT INTO t(a) SELECT load_extension('x')")
-
     @pytest.mark.parametrize(
         "sql",
         [

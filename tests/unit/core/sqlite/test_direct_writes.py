@@ -211,9 +211,10 @@ def test_a_name_with_the_letters_of_a_counting_function_is_no_call(make_replica:
     replica = make_replica(
         "CREATE TABLE changes (id INTEGER PRIMARY KEY)",
         "CREATE TABLE exchanges(changes UNIQUE REFERENCES changes (id))",
+        "CREATE VIEW listed AS SELECT changes FROM exchanges",
     )
     reader = open_reader(Path(replica.machine.path), ())
-    assert not KnownSchema().get(lambda: reader).counting
+    assert not KnownSchema().get(lambda: reader).views_count
     assert not classify(reader, "SELECT changes FROM exchanges").counting
     assert classify(reader, 'SELECT "Changes" /* of the last one */ ( )').counting
     reader.close()

@@ -69,7 +69,6 @@ def test_only_keywords_cost_a_write_its_direct_way(replica: Replica, sql: str, d
     [
         "DELETE FROM '_raftsqlite_state'",
         "ALTER TABLE child RENAME TO '_raftsqlite_ new'",
-        "INSERT INTO child VALUES (fts5_locale /**/ ('en', 'x'))",
     ],
 )
 def test_another_spelling_does_not_pass_a_refusal(replica: Replica, sql: str) -> None:

@@ -17,6 +17,7 @@ from django_raftsqlite.core.sqlite.determinism.connections import open_writer
 from django_raftsqlite.core.sqlite.dry_run.speculative import SpeculativeConnection
 from django_raftsqlite.core.sqlite.entry import (
     Base,
+    Counts,
     Entry,
     Item,
     ItemKind,
@@ -718,6 +719,7 @@ class TestBases:
     def test_what_the_speculative_connection_answered_is_what_apply_gets(self, make_replica: Make) -> None:
         """Clock, seed and counters are the statement's; the expectation holds and the transaction commits."""
         replica = make_replica(TABLE, "INSERT INTO t(a) VALUES (1)")
+        replica.apply(use_protocol(11))
         speculative = SpeculativeConnection(replica.path, REGISTRARS)
         base = speculative.begin({})
         script = []
@@ -728,7 +730,7 @@ class TestBases:
                 "UPDATE t SET b = RAND() RETURNING b",
             ]
         ):
-            one = statement(sql, clock=CLOCK + i, seed=i)
+            one = statement(sql, clock=CLOCK + i, seed=i)._replace(counts=Counts(7, 2, 3))
             script.append(one._replace(expect=result_digest(0, speculative.execute(one))))
         speculative.rollback()
         assert base == replica.machine.base

@@ -123,11 +123,11 @@ def test_a_transaction_that_sqlite_ended_is_over(speculative: SpeculativeConnect
 def test_rows_that_a_failed_statement_kept_are_on_the_speculative_connection_and_in_total_changes(
     speculative: SpeculativeConnection,
 ) -> None:
-    """OR FAIL: the statement belongs to the net writes although it failed."""
+    """The statement belongs to the net writes although it failed."""
     seen = "SELECT total_changes(), count(*) FROM t WHERE a = 5"
     speculative.begin({})
     with pytest.raises(StatementError):
-        speculative.execute(statement("INSERT OR FAIL INTO t(a) VALUES (5), (1)"))
+        speculative.execute(statement("INSERT INTO t(a) VALUES (5) RETURNING CAST(x'ff' AS TEXT)"))
     assert speculative.execute(statement(seen)).rows == [(1, 1)]
     speculative.rollback()
     speculative.begin({})

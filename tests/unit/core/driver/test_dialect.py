@@ -1,0 +1,189 @@
+"""A write outside the dialect is refused before it runs, on every way that a write can take."""
+
+from __future__ import annotations
+
+import pytest
+
+from django_raftsqlite import dbapi
+from django_raftsqlite.core.exceptions import NotSupportedError
+from django_raftsqlite.core.sqlite.sql import dialect
+from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE
+
+ADD = "INSERT INTO t (x) VALUES (1), (2), (1)"
+TABLE = "CREATE TABLE t (x UNIQUE)"
+SEARCH = "CREATE VIRTUAL TABLE found USING fts5 (text, locale=1)"
+
+
+def trigger(body: str) -> str:
+    return f"{TABLE}; CREATE TRIGGER g BEFORE INSERT ON t BEGIN {body}; END"
+
+
+REFUSED = [
+    (TABLE, "INSERT OR/**/fail INTO t VALUES (1), (2), (1)", "FAIL is refused"),
+    ("CREATE TABLE t (x UNIQUE ON CONFLICT FAIL)", ADD, "FAIL is refused"),
+    ("CREATE TABLE t (x NOT NULL ON CONFLICT FAIL)", "INSERT INTO t VALUES (1), (NULL)", "FAIL is refused"),
+    ("CREATE VIRTUAL TABLE t USING rtree (x, a, b)", "INSERT OR FAIL INTO t VALUES (1, 0, 0)", "FAIL is refused"),
+    (trigger("SELECT x'ff', RAISE(FAIL, 'no') WHERE new.x = 2"), ADD, "FAIL in the trigger g"),
+    (trigger("INSERT INTO keyless SELECT 1 WHERE changes() = 0"), ADD, r"changes\(\) in the trigger g"),
+    (trigger("SELECT last_insert_rowid()"), "INSERT INTO t VALUES (last_insert_rowid())", "in the trigger g"),
+    ("CREATE TABLE t (x, y DEFAULT (last_insert_rowid()))", ADD, "a view, a default or a check"),
+    ("CREATE TABLE t (x CHECK (total_changes() >= 0))", ADD, "a view, a default or a check"),
+    (f"{TABLE}; CREATE VIEW v AS SELECT changes()", "INSERT INTO t SELECT * FROM v", "a view, a default or a check"),
+    ("CREATE VIRTUAL TABLE t USING fts5 (x)", "INSERT INTO t VALUES (changes())", "a virtual table's own writes"),
+    (TABLE, "INSERT INTO t SELECT count(*) FROM dbstat", "dbstat differs"),
+    (f"{TABLE}; CREATE VIRTUAL TABLE own USING 'DBSTAT'", "INSERT INTO t SELECT count(*) FROM own", "own differs"),
+    (TABLE, "INSERT INTO t SELECT * FROM pragma_page_count", "pragma_page_count differs"),
+    (TABLE, "INSERT INTO t SELECT 1 FROM pragma_data_version", "pragma_data_version differs"),
+    (TABLE, "CREATE TABLE u AS SELECT * FROM pragma_compile_options", "pragma_compile_options differs"),
+    (TABLE, "INSERT INTO t SELECT max(rootpage) FROM sqlite_schema", "rootpage differs"),
+    (TABLE, "INSERT INTO t VALUES (fts5_locale /**/ ('en', 'x'))", "fts5_locale"),
+    (TABLE, "CREATE TABLE u AS SELECT FTS5_LOCALE ('en', 'x') AS a", "fts5_locale"),
+    (trigger("INSERT INTO keyless VALUES (fts5_locale('en', 'x'))"), ADD, "fts5_locale"),
+    (TABLE, "INSERT INTO t SELECT load_extension('x')", "load_extension"),
+    (f"{TABLE}; ANALYZE", "UPDATE sqlite_stat1 SET stat = '1 1'", "sqlite_stat1 is SQLite's own"),
+    (f"{TABLE}; ANALYZE", "DELETE FROM sqlite_stat1", "sqlite_stat1 is SQLite's own"),
+]
+
+
+@pytest.mark.parametrize("site", ["views"], indirect=True)
+@pytest.mark.parametrize(("schema", "sql", "why"), REFUSED)
+def test_a_write_outside_the_dialect_is_refused_and_changes_nothing(site, schema, sql, why):
+    site.plain.executescript(schema)
+    for read_committed, begin in [(False, ""), (False, "BEGIN"), (True, ""), (True, "BEGIN")]:
+        db = site.connect()
+        db.read_committed = read_committed
+        db.executescript(f"{begin}; INSERT INTO unrelated VALUES (1), (2)")
+        with pytest.raises(NotSupportedError, match=why):
+            db.execute(sql)
+        assert db.execute("SELECT changes()").fetchall() == [(2,)]
+        db.commit()
+    assert site.rows("SELECT (SELECT count(*) FROM t), count(*) FROM unrelated") == [(0, 8)]
+
+
+@pytest.mark.parametrize(
+    ("schema", "sql"),
+    [
+        ("CREATE TABLE t (fail UNIQUE, dbstat)", "INSERT INTO t VALUES ('OR FAIL', 'changes()')"),
+        ("CREATE TABLE t (x UNIQUE ON CONFLICT FAIL)", "INSERT INTO t VALUES (1) ON CONFLICT (x) DO NOTHING"),
+        ("CREATE TABLE t (x, y DEFAULT (changes()))", "INSERT INTO t VALUES (1, 2)"),
+        (f"{TABLE}; CREATE TRIGGER g DELETE ON t BEGIN SELECT changes(); END", "INSERT INTO t VALUES (x'ff')"),
+        (TABLE, "INSERT INTO t SELECT name FROM pragma_table_info('t')"),
+        (TABLE, "INSERT INTO t SELECT value FROM json_each('[1]'), sqlite_schema WHERE name = 't'"),
+        (f"{TABLE}; {SEARCH}", "INSERT INTO t SELECT count(*) FROM found('x')"),
+        (f"{SEARCH}; {trigger('''INSERT INTO found VALUES (fts5_locale('de', 'x'))''')}", "INSERT INTO t VALUES (1)"),
+    ],
+)
+def test_a_write_is_judged_only_by_what_it_would_run(site, schema, sql):
+    site.plain.executescript(schema)
+    site.begin(sql).commit()
+    assert site.rows("SELECT count(*) FROM t") == [(1,)]
+
+
+def test_a_verdict_follows_the_schema_and_the_pragmas(site):
+    db = site.begin()
+    db.commit()
+
+    def is_refused() -> bool:
+        db.execute("BEGIN")
+        try:
+            db.execute("DELETE FROM line")
+        except NotSupportedError:
+            return True
+        finally:
+            db.rollback()
+        return False
+
+    assert not is_refused()
+    site.rows("CREATE TRIGGER g AFTER DELETE ON part BEGIN SELECT changes(); END")
+    assert is_refused()
+    db.execute("PRAGMA foreign_keys = OFF")
+    assert not is_refused()
+    db.execute("PRAGMA foreign_keys = ON")
+    assert is_refused()
+    site.rows("DROP TRIGGER g")
+    assert not is_refused()
+
+
+@pytest.mark.parametrize("begin", ["", "BEGIN"])
+@pytest.mark.parametrize("padding", [0, 20_000])
+def test_a_known_statement_is_not_compiled_again(connection, monkeypatch, begin, padding):
+    sql = f"{begin}; INSERT INTO t VALUES (random() {' ' * padding})"
+    connection.executescript(f"{TABLE}; {sql}")
+    connection.commit()
+    monkeypatch.delattr(dialect, "program_of")
+    connection.executescript(sql)
+    assert connection.execute("SELECT count(*) FROM t").fetchall() == [(2,)]
+
+
+def test_the_definitions_that_get_writes_refused_are_found(site):
+    assert site.node.views.refusals_of_schema() == []
+    site.plain.executescript("""
+        CREATE TABLE t (x UNIQUE ON CONFLICT FAIL);
+        CREATE TABLE u (x DEFAULT (changes()), twice AS (2 * x));
+        CREATE VIEW v AS SELECT last_insert_rowid();
+        CREATE VIEW broken AS SELECT * FROM nowhere;
+        CREATE TRIGGER g AFTER UPDATE OF n ON keyless BEGIN SELECT changes(); END;
+        CREATE TRIGGER h AFTER DELETE ON part BEGIN SELECT RAISE(FAIL, 'no'); END""")
+    found = dict(site.node.views.refusals_of_schema())
+    assert list(found) == ["keyless", "line", "part", "t", "u", "v"]
+    assert "the trigger h" in found["line"]
+
+
+@pytest.mark.parametrize(
+    "sql",
+    ["SELECT rowid FROM tag", "SELECT * FROM numbered", "INSERT INTO keyless SELECT oid FROM tag", "SELECT * FROM v"],
+)
+def test_a_transaction_cannot_read_the_rowids_that_its_rows_may_not_keep(site, sql):
+    site.plain.executescript("""
+        CREATE TABLE tag (name TEXT PRIMARY KEY);
+        CREATE VIEW numbered AS SELECT _rowid_ FROM tag;
+        CREATE VIEW v AS SELECT last_insert_rowid()""")
+    holder = site.begin(sql, "INSERT INTO tag VALUES ('mine')", "SELECT rowid FROM keyless", "SELECT * FROM tag")
+    with pytest.raises(NotSupportedError, match="RETURNING rowid"):
+        holder.execute(sql)
+
+
+def test_a_returned_rowid_stays_the_rows(site):
+    site.rows("CREATE TABLE tag (name TEXT PRIMARY KEY)")
+    holder = site.begin()
+    (rowid,) = holder.execute("INSERT INTO tag VALUES ('mine') RETURNING rowid").fetchone()
+    holder.execute("UPDATE tag SET name = 'still mine' WHERE rowid = ?", (rowid,))
+    holder.commit()
+    assert site.rows("SELECT rowid, name FROM tag") == [(rowid, "still mine")]
+
+
+@pytest.mark.parametrize("name", ["price€", "cafe\u0301", "a\u00a0b"])
+@pytest.mark.parametrize("lock", ["UPDATE {} SET n = 2", f"SELECT n FROM {{}} {FOR_UPDATE}"])
+def test_a_name_without_quotes_takes_and_meets_row_locks(site, name, lock):
+    site.plain.executescript(f"CREATE TABLE {name} (id INTEGER PRIMARY KEY, n); INSERT INTO {name} VALUES (1, 2)")
+    holder = site.begin(lock.format(name))
+    other: dbapi.Connection = site.connect()
+    other.read_committed = True
+    waiting = site.start(other.execute, f"UPDATE {name} SET n = n * 10")
+    assert not waiting.done()
+    holder.commit()
+    waiting.result()
+    assert site.rows(f"SELECT n FROM {name}") == [(20,)]
+
+
+@pytest.mark.parametrize("begin", ["", "BEGIN"])
+def test_a_write_finds_a_table_although_its_node_has_lost_the_lease_unawares(connection, node, monkeypatch, begin):
+    def catch_up(**_: object) -> None:
+        if node._holder is not None:  # what this node has missed arrives only now
+            node.foreign("ALTER TABLE old RENAME TO t")
+
+    connection.execute("CREATE TABLE old (x)")
+    connection.execute("ALTER TABLE old RENAME TO t")
+    connection.execute(sql := "INSERT INTO t SELECT 1")  # which makes the text known
+    connection.executescript(f"ALTER TABLE t RENAME TO old; {begin}")
+    monkeypatch.setattr(node, "read_barrier", catch_up)
+    assert connection.execute(sql).rowcount == 1
+    connection.commit()
+    assert connection.execute("SELECT count(*) FROM t").fetchall() == [(2,)]
+
+
+def test_a_transaction_does_not_commit_after_it_has_returned_a_columns_former_name(connection, node):
+    connection.executescript("CREATE TABLE t (old); BEGIN; INSERT INTO t VALUES (1) RETURNING *")
+    node.foreign("ALTER TABLE t RENAME old TO new")
+    with pytest.raises(dbapi.TransactionConflict):
+        connection.commit()
