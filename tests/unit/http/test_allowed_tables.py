@@ -258,7 +258,8 @@ def test_nobody_gets_the_sessions_in_the_cache(client: Client, node_config: Node
     join = f"SELECT value FROM (SELECT 1 AS value) FULL JOIN {ENTRIES.name} USING (value)"
     with closing(Gateway.open(node_config).connect(5)) as connection:
         ENTRIES.create(connection)
-        connection.execute(f"INSERT INTO {ENTRIES.name} VALUES(1, '', 'a session', NULL, 0, 0, 0, 0)")
+        columns = "space, key, written, size, lasting, value"
+        connection.execute(f"INSERT INTO {ENTRIES.name}({columns}) VALUES('', 'a session', 0, 0, 0, 0)")
         backup = client.ask("GET", "/db/backup")
         joins = [client.post(f"/db/{path}", join, Idempotency_Key="join").body for path in ("query", "request")]
         connection.execute(f"DROP TABLE {ENTRIES.name}")
