@@ -74,7 +74,7 @@ def execute(
     The results hold values as SQLite stores them.
     """
     connection: Any = connections[using]
-    asked = _asked(connection, statements)
+    asked = _asked(connection, _as_raw_sql(connection, statements))
     _refuse_within_a_transaction(connection, "execute")
     if connection.in_atomic_block:
         answers = _run_in_test(connection, asked, atomic)
@@ -119,7 +119,7 @@ def send(
 
     Raises ProgrammingError for a statement that is not allowed in a batch, but never an error from the cluster.
     """
-    _Sent(using, atomic, timeout, failed, paced=True).send(statements)
+    _Sent(using, atomic, timeout, failed, paced=True).send(_as_raw_sql(connections[using], statements))
 
 
 @async_unsafe
@@ -128,6 +128,19 @@ def flush(*, using: str = DEFAULT_DB_ALIAS, timeout: float | None = None) -> boo
     connection = connections[using]
     _refuse_within_a_transaction(connection, "flush")
     return connection.in_atomic_block or _gateway(connection).batches.flush(timeout)
+
+
+def _as_raw_sql(connection: Any, statements: Sequence[Statement]) -> Sequence[Statement]:
+    """Return a project's statements as a cursor would run them, which differs in the PostgreSQL setup."""
+    prepare = getattr(connection, "_prepare_raw", None)
+    if prepare is None or isinstance(statements, str):
+        return statements
+    found: list[Statement] = []
+    for each in statements:
+        sql, parameters = (each, None) if isinstance(each, str) else (each[0], each[1])
+        prepared = prepare(sql, connection, has_parameters=parameters is not None)
+        found.append((prepared.sql, prepared.parameters(parameters, connection)))
+    return found
 
 
 def _asked(connection: Any, statements: Sequence[Statement]) -> list[tuple[str, Any]]:

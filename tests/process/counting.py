@@ -19,7 +19,7 @@ TRIED = 7
 
 PLAIN = "UPDATE ledger_account SET balance = %s WHERE name = %s"
 SELECTING = "UPDATE ledger_account SET balance = (SELECT %s) WHERE name = %s"
-EVENT = "INSERT INTO ledger_event(text, created) VALUES (%s, '')"
+EVENT = "INSERT INTO ledger_event(text, created) VALUES (%s, '2026-01-01')"
 
 
 class Counting:

@@ -200,7 +200,7 @@ def test_a_conversion_fails_rather_than_lose_a_value_that_came_after_the_advice(
 )
 def test_a_key_that_gives_no_ids_is_mended_and_its_rows_are_numbered(state: ProjectState, key: str) -> None:
     sql("DROP TABLE queries_row")
-    sql(f"CREATE TABLE queries_row (note text, code text NOT NULL, log_id int NOT NULL, id {key})")
+    sql(f"CREATE TABLE queries_row (note text, code text NOT NULL, log_id int NOT NULL, id {key}) /* sqlite */")
     sql("INSERT INTO queries_row (id, code, log_id) VALUES (NULL, 'a', 1), (1, 'b', 1), (NULL, 'c', 1)")
     mend(state, compared(state, []))
     assert state.apps.get_model("queries", "Row").objects.create(code="d", log_id=1).pk == 5

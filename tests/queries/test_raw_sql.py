@@ -19,6 +19,7 @@ from django.db.models import Exists, F, OuterRef, Sum
 from django.db.models.expressions import RawSQL
 from django.db.transaction import TransactionManagementError
 
+from django_raftsqlite import batches
 from tests.support.seeds import choose_seed
 
 from .databases import Answer, Databases, as_default, rolled_back, running_databases
@@ -229,6 +230,19 @@ def test_a_raw_write_stores_what_the_orm_finds(databases: Databases) -> None:
             return list(found.values_list()), found.get(sold=NOON, price="2.68").id, found.get(sold=MIDNIGHT).id
 
     assert databases.same(ask).error is None
+
+
+def test_a_batch_is_raw_sql_too(databases: Databases) -> None:
+    with as_default(databases.here):
+        (result,) = batches.execute([("UPDATE deal SET n = n WHERE code LIKE 's%%' AND sold >= %s", [MIDNIGHT])])
+        assert result.rowcount == 1
+        with pytest.raises(NotSupportedError):
+            batches.send(["UPDATE deal SET price = price / 4"])
+
+
+def test_a_serial_column_is_refused_where_no_check_would_find_it(databases: Databases) -> None:
+    with as_default(databases.here), pytest.raises(NotSupportedError, match="gives no numbers"):
+        sql("CREATE TABLE own (id serial PRIMARY KEY)")
 
 
 def test_an_old_migration_runs_on_empty_tables_and_names_the_step_for_rows(databases: Databases) -> None:

@@ -5,11 +5,13 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from typing import Any
 
 from django.conf import settings
+from django.db import DataError
 from django.db.backends.base.operations import BaseDatabaseOperations
 from django.db.models import Avg, StdDev, Sum, Variance
 from django.db.models.constants import OnConflict
@@ -24,6 +26,7 @@ from .converters import converters_of, read_computed, read_decimal
 from .expressions import decimals, float4, types
 from .expressions.casts import as_text
 from .expressions.sql import Rewritten, fill, is_condition, ordinary
+from .raw.values import Use, spelled
 
 
 def _as_stored_uuid(node: Any, compiler: Any) -> Any:
@@ -73,6 +76,11 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
         if params is not None and not params:
             return sql.replace("%%", "%")  # Django would log a statement that cannot be run again
         return super().last_executed_query(cursor, sql, params)
+
+    def _quote_params_for_last_executed_query(self, params):
+        with suppress(DataError, ValueError):  # the statement has raised it
+            params = [spelled(each, Use(), self.connection) for each in params]
+        return super()._quote_params_for_last_executed_query(params)
 
     def prepare_sql_script(self, sql):
         """Split the text of a ``RunSQL``. Django drops its comments, so each statement gets the mark again."""

@@ -105,7 +105,7 @@ RULES: Final = (
         silent=True,
     ),
     Rule(
-        r"^(?: |SELECT (?:(?! FROM ).)*?)\bdate_trunc ?\(",
+        r"^(?: .*?|SELECT (?:(?! FROM ).)*?)\bdate_trunc ?\(",
         "date_trunc() gives text here, such as '2026-03-01 00:00:00'. Parse it, or use Django's Trunc.",
         silent=True,
     ),

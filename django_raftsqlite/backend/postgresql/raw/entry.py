@@ -20,9 +20,13 @@ from .scopes import Columns, kind_of, stored_columns, tables_of
 from .values import Use, spelled
 
 _ONLY_SQLITES: Final = re.compile(
-    r"(?i)\b(?:sqlite_(?:schema|master|temp_\w+|sequence|stat\d)|pragma_\w+)\b"
+    r"(?i)\b(?:sqlite_(?:schema|master|temp_\w+|sequence|stat\d)|pragma_\w+|_rowid_)\b|\btypeof\s*\("
     r"|^\s*CREATE\s+(?:TEMP\w*\s+)?(?:TRIGGER|VIRTUAL)\b"
+    r"|^\s*(?:CREATE\s+(?!VIEW)|ALTER)(?s:.*)\bpg\d_\w+\("
 )
+"""What PostgreSQL cannot run, and the definitions that the backend itself prints for a migration."""
+_OF_REBUILD: Final = ('CREATE TABLE "new__', 'INSERT INTO "new__')
+"""The beginnings of the steps with which Django, and a migration that the backend has printed, rebuild a table."""
 _CONVERTED: Final = (Decimal, date, time, timedelta, UUID)
 _UNKNOWN: Final = (Use(),)
 
@@ -88,7 +92,7 @@ def is_sqlites(sql: str) -> bool:
     """Return whether a statement says that it is SQLite's, or can have no meaning on PostgreSQL."""
     if traits(sql).verb not in QUERIES | {"CREATE", "ALTER", "EXPLAIN"}:
         return True
-    return is_marked(sql) or _ONLY_SQLITES.search(masked(sql)) is not None
+    return is_marked(sql) or sql.startswith(_OF_REBUILD) or _ONLY_SQLITES.search(masked(sql)) is not None
 
 
 class _Registry:

@@ -53,7 +53,8 @@ _BEFORE_NAMES: Final = frozenset(
 _FRAMES: Final = frozenset(("rows", "range", "groups"))
 _DIVISOR: Final = "nullif(ifnull(nullif(ifnull({}, ''), 0), pg1_float(1, '/', 0)), '')"
 """A divisor that raises DataError if it is zero. It stands only once, since it may have parameters."""
-_OURS: Final = re.compile(r"\bpg\d_\w+\(")
+_OURS: Final = re.compile(r"(?i)\b(?:pg\d_\w+|django_\w+|julianday|strftime|iif)\(")
+"""The functions by which a text shows that it may include the ORM's SQL."""
 
 
 class Review:
@@ -80,7 +81,8 @@ class Review:
         self._sql = sql
         self._has_compiled_parts = bool(_OURS.search(sql))
         whole = outline(sql, has_parameters=has_parameters)
-        self._defines = at(whole.parts, 0).text in {"create", "alter"}
+        self._verb = at(whole.parts, 0).text
+        self._defines = self._verb in {"create", "alter"}
         # As the ORM's, the constraints and indexes of raw SQL keep the order of code points.
         self._collates = collates and not (self._defines and "view" not in {each.text for each in whole.parts[:4]})
         self._has_outer_join = has_outer_join(whole)
@@ -95,7 +97,7 @@ class Review:
                 self._operand(node, scope)
         for place, node in enumerate(nodes):
             if node.kind == "name":
-                self._name(node, at(nodes, place - 1))
+                self._name(node, at(nodes, place - 1), scope)
             elif node.word == "like":
                 self._like(nodes[place : place + 4])
             elif node.word == "by" and at(nodes, place - 1).word == "order":
@@ -168,11 +170,12 @@ class Review:
         if at(nodes, 1).word == "as":
             self._refuse(nodes[0], scope, _CASTS[target.text], f"a cast to {target.text}")
 
-    def _name(self, node: Node, before: Node) -> None:
+    def _name(self, node: Node, before: Node, scope: Scope) -> None:
         if self._sql[node.start] == "[" and before.is_operand and before.end == node.start:
             raise refused(self._sql, "a subscript, which SQLite takes for a name")
         is_type = self._defines and before.kind == "name" and before.text not in _BEFORE_NAMES
-        if is_type and re.fullmatch(r"(big|small)?serial[248]?", node.text):
+        is_checked = self._verb == "create" and bool(scope.everywhere)  # `migrate` says how to mend a model's table
+        if is_type and not is_checked and re.fullmatch(r"(big|small)?serial[248]?", node.text):
             raise refused(self._sql, f"the type {node.text}, which gives no numbers here")
 
     def _like(self, nodes: list[Node]) -> None:
@@ -263,6 +266,8 @@ class Review:
         for leaf in scope.leaves(node):
             if leaf.kind == "parameter":
                 self.uses[leaf.key].append(use)
+            elif self._defines and kind_of(use.field) == "numeric":
+                continue  # the ORM's own definitions quote a decimal, which the column converts
             elif leaf.kind == "string" or use.is_assigned:
                 self.literals[leaf] = use
 

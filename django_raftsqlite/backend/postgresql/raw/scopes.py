@@ -57,7 +57,10 @@ def tables_of(found: Iterable[Any]) -> dict[str, Columns]:
 
 
 def stored_columns(connection: Any, table: str, declared: Columns) -> Columns:
-    """Return the fields of a table as it is now. A model's field counts only if it still has the column's type."""
+    """Return the fields of a table as it is now. A model's field counts only if it still has the column's type.
+
+    A model's table that does not exist yet has fields without a type.
+    """
     found = {}
     for name, type_name, is_required, is_key in look_up(connection, _COLUMNS, table):
         field = declared.get(name)
@@ -65,7 +68,7 @@ def stored_columns(connection: Any, table: str, declared: Columns) -> Columns:
             field_class = _DECLARED.get(type_name.partition("(")[0].strip(), models.Field)
             field = field_class(name=name, null=not (is_required or is_key), primary_key=bool(is_key))
         found[name] = field
-    return found
+    return found or {name: models.Field(name=name, null=True) for name in declared}
 
 
 class Scope:
