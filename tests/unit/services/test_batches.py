@@ -133,7 +133,7 @@ def test_what_the_group_cannot_take_is_raised_as_by_any_write(
 
 def test_what_is_sent_takes_effect_in_that_order() -> None:
     for number in range(100):
-        batches.send([("INSERT INTO ledger_event(text, created) VALUES (%s, '')", [str(number)])])
+        batches.send([("INSERT INTO ledger_event(text, created) VALUES (%s, '2026-01-01')", [str(number)])])
     assert batches.flush()
     assert [*Event.objects.values_list("text", flat=True)] == [*map(str, range(100))]
 
