@@ -15,6 +15,7 @@ import os
 from collections.abc import Iterable, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
+from itertools import takewhile
 from typing import NamedTuple
 
 from ...core.node.api import NodeConfig
@@ -132,10 +133,10 @@ class Owner:
         return old if _may_share_database(old) else []
 
     def _oldest_first(self, manifests: Iterable[Manifest]) -> list[Manifest]:
-        """Put the backups of the current log after those of earlier ones, whatever the clocks said."""
-        return sorted(
-            manifests, key=lambda each: bool(each.archive and last_of(each.archive, self.left) == self.archive)
-        )
+        """Put the backups of former logs before those of the current one, whatever the clocks said."""
+        logs = {each: each.archive and last_of(each.archive, self.left) for each in manifests}
+        earlier = list(takewhile(lambda each: logs[each] is None or logs[each] != self.archive, logs))
+        return earlier + sorted(list(logs)[len(earlier) :], key=lambda each: logs[each] in {None, self.archive})
 
     def _own_and_inherited(self, manifests: list[Manifest]) -> set[Manifest]:
         """Return this database's backups, and those that its source took before the first of them."""

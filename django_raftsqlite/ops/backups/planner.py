@@ -388,9 +388,9 @@ def _check_later(history: History, log: Log, later: Iterable[str], time: datetim
     """Raise UnreachableTarget unless ``log``, and no ``later`` one, had the database's state at ``time``."""
     limit = clock_of(time)
     others = [each for each in map(history.log, later) if each.name != log.name]
-    if all(
-        unwritten := [_is_unwritten(each, limit, summaries, is_new=each.database != log.database) for each in others]
-    ):
+    unwritten = [_is_unwritten(each, limit, summaries, is_new=each.database != log.database) for each in others]
+    # A database that went on in another log may have had writes that this one's archive never got.
+    if all(unwritten) and all(each.database != log.database for each in others):
         return
     ended = _last_clock(log, summaries)
     if limit > ended or False in unwritten:

@@ -279,6 +279,23 @@ def test_a_time_after_an_edit_never_gives_the_state_before_it(new_shop: NewShop)
         shop.raft("restore", "--to", "0 s ago", "--yes")
 
 
+def test_a_time_behind_the_end_of_a_former_archive_is_refused(new_shop: NewShop, kept: Path) -> None:
+    shop = new_shop()
+    shop.add("a")
+    shop.back_up()
+    before = shop.add("b")
+    archived = set(kept.rglob("*.entries.gz"))
+    moment = shop.add("c")
+    former = min(archived).parent
+    shop.begin_another_archive()
+    shop.add("d")
+    for path in set(former.rglob("*.entries.gz")) - archived:
+        path.unlink()
+    for time in (before, moment):  # the archive cannot tell them apart
+        with pytest.raises(CommandError, match="no backup leads to"):
+            shop.raft("restore", "--to", time, "--yes")
+
+
 def test_a_time_after_a_rebuild_never_gives_the_state_of_the_old_site_that_still_runs(new_shop: NewShop) -> None:
     old, new = new_shop("old"), new_shop("new")
     old.add("a")
