@@ -129,7 +129,9 @@ def _keep_first_rows(compiler: Any, keys: list[str], order_of_groups: list[str],
         first = fill("{0} ORDER BY {1}", first, joined(", ", within))
     template = '({0}) AND {1} IN (SELECT ({2} LIMIT 1) FROM ({3}) AS "the groups")'
     sql, params = fill(template, condition, pk, first, groups)
-    compiler.where = WhereNode([ExtraWhere([sql], params)])  # type: ignore[list-item]
+    first_rows: Any = ExtraWhere([sql], params)
+    first_rows.is_prepared = True  # the ORM wrote it, so it is no raw SQL
+    compiler.where = WhereNode([first_rows])
 
 
 def first_of_each_group(compiler: Any, as_sql: Callable[..., Sql], *, with_limits: bool) -> Sql:
