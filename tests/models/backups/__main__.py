@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import argparse
+import atexit
 import logging
+import shutil
 import sys
+import tempfile
 from collections import Counter
 
 import django
@@ -19,11 +22,13 @@ def main() -> int:
     parser.add_argument("--keep-going", action="store_true", help="count the failures by their rule")
     parser.add_argument("--without", nargs="+", default=[], metavar="STEP", help="leave these steps out")
     options = parser.parse_args()
+    folder = tempfile.mkdtemp(prefix="raftsqlite-model-")
+    atexit.register(shutil.rmtree, folder, ignore_errors=True)  # before the nodes, so that it runs after they close
     settings.configure(
         SECRET_KEY="invented",
         USE_TZ=True,
         INSTALLED_APPS=["django_raftsqlite"],
-        DATABASES={"default": {"ENGINE": "django_raftsqlite", "NAME": "never-opened.sqlite3"}},
+        DATABASES={"default": {"ENGINE": "django_raftsqlite", "NAME": f"{folder}/db.sqlite3"}},
         STORAGES={"backups": {"BACKEND": "tests.models.backups.bucket.Bucket"}},
     )
     django.setup()
