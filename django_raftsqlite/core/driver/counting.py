@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from ..exceptions import NotSupportedError
+from ..sqlite.determinism.functions import NO_ROW
 from ..sqlite.entry import Counts
 
 _PROVISIONAL: Final = (
@@ -81,6 +82,11 @@ class Counting:
         The last rowid then counts as read by the application, so a revalidation may no longer change that rowid.
         """
         return Counts(0 if self.inserted is None else self.inserted.observe(), self.changes, self.total)
+
+    def to_send(self) -> Counts:
+        """Return :meth:`counts` without a provisional rowid, which a later INSERT could report as its own."""
+        counts = self.counts()
+        return counts._replace(rowid=NO_ROW) if self.inserted and self.inserted.is_provisional else counts
 
     def peek(self) -> Counts:
         """Return the current counters, for a statement that is not known to read them."""

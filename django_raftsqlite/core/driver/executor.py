@@ -581,7 +581,7 @@ class Executor:
 
     def _counts(self, classified: Classified) -> Counts | None:
         """Return the counters behind ``last_insert_rowid()`` and ``changes()``, if a statement needs them."""
-        return self.counting.counts() if classified.counting else None
+        return self.counting.to_send() if classified.counting else None
 
     def _count_failure(self, classified: Classified) -> None:
         if classified.dml:

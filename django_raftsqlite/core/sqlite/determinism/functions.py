@@ -175,7 +175,7 @@ class FunctionRegistry:
 COUNTING = frozenset({"last_insert_rowid", "changes", "total_changes"})
 """The SQL functions whose results depend on earlier statements of the same connection."""
 
-_NO_ROW = -(1 << 63)
+NO_ROW = -(1 << 63)
 """The rowid that means "no row was inserted". A row has this rowid only if a statement sets it explicitly."""
 
 _FILL_SINK = """
@@ -220,7 +220,7 @@ class StatementCounters:
         whether a row was inserted. Pass ``marked`` only from protocol version 3 on, where a statement that reads the
         rowid carries its own value and so never sees the sentinel.
         """
-        self._nothing = _NO_ROW if marked else None
+        self._nothing = NO_ROW if marked else None
         self._connection.set_last_insert_rowid(self._nothing or 0)
         _forget_changes(self._connection)
         self._start = self._began = self._connection.total_changes()

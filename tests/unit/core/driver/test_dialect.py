@@ -143,6 +143,13 @@ def test_a_transaction_cannot_read_the_rowids_that_its_rows_may_not_keep(site, s
         holder.execute(sql)
 
 
+def test_an_insert_that_makes_no_rowid_does_not_report_a_provisional_one(site):
+    site.rows("CREATE TABLE tag (name TEXT PRIMARY KEY)")
+    cursor = site.begin("INSERT INTO tag VALUES ('mine')").execute("INSERT INTO pair VALUES (7, 7, changes())")
+    with pytest.raises(NotSupportedError, match="RETURNING rowid"):
+        assert cursor.lastrowid
+
+
 def test_a_returned_rowid_stays_the_rows(site):
     site.rows("CREATE TABLE tag (name TEXT PRIMARY KEY)")
     holder = site.begin()
