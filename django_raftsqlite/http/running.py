@@ -15,7 +15,7 @@ from ..backend.web.http_tables import AllowedTables
 from ..core.common.clock import monotonic
 from ..core.common.interruptions import InternalTimeoutError, is_done, raise_if_interruption
 from ..core.exceptions import CommitOutcomeUnknown, WriteAborted
-from ..core.sqlite.text import traits
+from ..core.sqlite.text import DEFINING, traits
 from .answers import MISTAKES, OUTAGES, StatementOutcome, Table, Written, encode_rows, logged, types_of
 from .limits import MAX_WAIT_SECONDS, SLOWEST, OverLimit, Refused, Room, overdue, time_limit
 from .parsing import BadRequest, Options, Unit, is_unbounded, units_of
@@ -27,6 +27,8 @@ from .sessions import catch_up
 from .statements import Checked
 
 _ORPHANS = "PRAGMA foreign_key_check"
+_RECHECKS = 3
+"""How often the rest of a request is checked anew after a failed schema change. Each time costs a rehearsal."""
 
 
 class Numbers:
@@ -46,6 +48,12 @@ class Numbers:
 
 def _why_dropped(answers: Sequence[Answer]) -> Exception | None:
     return next((answer for answer in answers if isinstance(answer, (*OUTAGES, Refused))), None)
+
+
+def _failed_to_define(units: Sequence[Unit], told: Sequence[StatementOutcome]) -> bool:
+    """Return whether a unit with a schema change has failed. The later ones were checked as if it had succeeded."""
+    failed = (unit for unit, outcome in zip(units, told, strict=False) if isinstance(outcome.found, Exception))
+    return any(traits(part).verb in DEFINING for unit in failed for part in unit.parts)
 
 
 @contextmanager
@@ -248,7 +256,7 @@ class RequestRunner:
             return [StatementOutcome(refused, 0.0, reads=False)]
         return self._send(units, atomic=True)
 
-    def _run_each(self, units: Sequence[Unit]) -> list[StatementOutcome]:
+    def _run_each(self, units: Sequence[Unit], rechecks: int = _RECHECKS) -> list[StatementOutcome]:
         """Run units in order, without a common transaction."""
         told: list[StatementOutcome] = []
         pairs = zip(units, list(self._checked(units, together=False)), strict=True)
@@ -261,19 +269,17 @@ class RequestRunner:
             transacts = counted or (unit.unbounded and not unit.reads)
             # Rows share one log entry only as long as nothing else, such as CREATE TABLE, is in their batch.
             shares = unit.reads or (len(unit.parts) == 1 and traits(unit.parts[0]).dml)
-            return refusal is not None, transacts, unit.reads, 0 if shares and not transacts else id(unit)
+            alone = transacts or not shares or refusal is not None
+            return refusal is not None, transacts, unit.reads, id(unit) if alone else 0
 
+        outdated = False
         for (refused, transacts, reads, _), group in groupby(pairs, way):
             some = list(group)
+            done = len(told)
             try:
-                if refused:
-                    told += [StatementOutcome(refusal, 0.0, unit.reads) for unit, refusal in some if refusal]
-                elif transacts:
-                    told += self.transact([some[0][0]], rehearsed=not reads)
-                elif reads:
-                    told += self.read([unit for unit, _ in some])
-                else:
-                    told += self._send([unit for unit, _ in some], atomic=len(some[0][0].parts) > 1)
+                if refused and outdated and rechecks:
+                    return told + self._run_each(units[done:], rechecks - 1)
+                told += self._run_alike(some, transacts=transacts)
             except OUTAGES as error:
                 if not self._fresh and not isinstance(error, CommitOutcomeUnknown):
                     raise
@@ -282,7 +288,19 @@ class RequestRunner:
                 untried = Refused("not written: an earlier statement could not reach the cluster")
                 told += [StatementOutcome(untried, 0.0, unit.reads) for unit in units[len(told) :]]
                 break
+            if self._allowed.limited:
+                outdated |= _failed_to_define(units[done : len(told)], told[done:])
         return told
+
+    def _run_alike(self, some: Sequence[tuple[Unit, Refused | None]], *, transacts: bool) -> list[StatementOutcome]:
+        """Run consecutive units that take the same way. One that is refused or ``transacts`` comes alone."""
+        first, refusal = some[0]
+        if refusal is not None:
+            return [StatementOutcome(refusal, 0.0, first.reads)]
+        units = [unit for unit, _ in some]
+        if transacts:
+            return self.transact(units, rehearsed=not first.reads)
+        return self.read(units) if first.reads else self._send(units, atomic=len(first.parts) > 1)
 
     def _send(self, units: Sequence[Unit], *, atomic: bool) -> list[StatementOutcome]:
         """Send writes to the cluster. The statements of a unit commit together, and with ``atomic`` all units do."""

@@ -15,7 +15,18 @@ from ..backend.web.http_tables import AllowedTables
 from ..core.sqlite.sql import pragmas
 from ..core.sqlite.text import CONTROL, folded, tokens, traits
 from .limits import Refused
-from .tables import OURS, PHYSICAL, ROW_PRAGMAS, Model, Schema, for_model, model_of, needs_permission, not_allowed
+from .tables import (
+    OURS,
+    PHYSICAL,
+    ROW_PRAGMAS,
+    Model,
+    Schema,
+    for_model,
+    model_of,
+    needs_permission,
+    not_allowed,
+    unquoted_names,
+)
 
 ANSWERS: Final = "raftsqlite_answers"
 """The table of the answers to requests with an Idempotency-Key."""
@@ -132,6 +143,8 @@ def _fault_if_limited(action: int, name: str) -> str | None:
         return str(needs_permission(f"PRAGMA {name}"))
     if action == apsw.SQLITE_CREATE_TRIGGER:  # it also runs in the site's own writes, which nothing checks
         return str(needs_permission("CREATE TRIGGER"))
+    if action == apsw.SQLITE_DROP_TRIGGER:  # if that failed in the database, the model would lack a trigger that runs
+        return str(needs_permission(f"dropping the trigger {name}"))
     return None
 
 
@@ -201,6 +214,8 @@ def check(model: Model, sql: str, *, defines: bool = False) -> Checked:
         check_text(sql)
         if defines:
             model.refuse(_unresolved_names(sql))
+            if model.allowed.limited:
+                _check_limited_change(model, sql)
             with _only_allowed_tables(model):
                 _execute(model.connection, for_model(sql, model.allowed), rules, runs=True)
         else:
@@ -245,6 +260,19 @@ def _unresolved_names(sql: str) -> list[str]:
     return [name for before, name in pairwise(names) if before == "references" or name.startswith(OURS)]
 
 
+def _check_limited_change(model: Model, sql: str) -> None:
+    """Raise Refused for a schema change that succeeds on the model, but may reach other tables in the database."""
+    words = [folded(token.name) for token in tokens(sql) if token.text != ";"]
+    if words[:2] == ["create", "virtual"]:
+        model.refuse(sorted(unquoted_names(sql, model.excluded)))
+    if words[:2] == ["drop", "trigger"]:
+        raise needs_permission("DROP TRIGGER")
+    # IF EXISTS also finds a table that this node does not have yet.
+    may_be_absent = words[:4] in (["drop", "table", "if", "exists"], ["drop", "view", "if", "exists"])
+    if may_be_absent and not model.allowed.allows(words[-1]):
+        raise not_allowed(words[-1])
+
+
 @contextmanager
 def _only_allowed_tables(model: Model) -> Iterator[None]:
     """Undo a schema change, and raise Refused, if it has given a table a name that is not allowed."""
@@ -254,6 +282,8 @@ def _only_allowed_tables(model: Model) -> Iterator[None]:
         yield
         new = sorted(model.tables() - before, key=len)  # a virtual table comes before its shadow tables
         model.refuse(new)
+        if new and f"{new[0]}_segdir" in new:  # FTS3 does not create these two, but uses and drops them
+            model.refuse([f"{new[0]}_stat", f"{new[0]}_docsize"])
         if new and not model.allowed.allows(new[0]):
             raise not_allowed(new[0])
     except Refused:

@@ -6,6 +6,7 @@ could not decide this: SQLite does not ask it about the columns of a `USING` joi
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import lru_cache
@@ -34,6 +35,7 @@ ROW_PRAGMAS: Final = pragmas.READS - frozenset(_DESCRIBING.split())
 
 _ROW_FUNCTIONS: Final = frozenset(f"pragma_{name}" for name in ROW_PRAGMAS)
 _STATISTICS: Final = frozenset({"sqlite_sequence", "sqlite_stat1", "sqlite_stat4"})
+_WORD: Final = re.compile("[a-z_][a-z0-9_]*")
 
 
 class Definition(NamedTuple):
@@ -65,6 +67,8 @@ class Schema(NamedTuple):
         """Return the names that the client may not use, each with the name that is the reason."""
         found = {name: name for name in PHYSICAL}
         for each in self.definitions:
+            if each.kind == "trigger" and not each.table.startswith(OURS):  # it may have the name of any table
+                continue
             if each.table.startswith(OURS) or not self.allowed.allows(each.table):
                 found[each.name] = each.table
             elif each.name.startswith(OURS):
@@ -80,14 +84,24 @@ class Schema(NamedTuple):
         virtual = [each.name for each in self.definitions if each.kind == "virtual"]
         found = {}
         for each in self.definitions:
-            if each.name in excluded:
+            if each.name in excluded or each.kind == "trigger":
                 continue
-            sources = {each.table, *(owner for owner in virtual if each.name.startswith(f"{owner}_"))}
+            sources = {each.table}
+            if each.kind == "table":
+                sources |= {owner for owner in virtual if each.name.startswith(f"{owner}_")}
             if each.kind in {"view", "virtual"}:
                 sources |= names(each.sql)
+            if each.kind == "virtual":
+                sources |= unquoted_names(each.sql, excluded)
             if reasons := [excluded[source] for source in sources if source in excluded]:
                 found[each.name] = min(reasons)
         return found
+
+
+def unquoted_names(definition: str, tables: Iterable[str]) -> set[str]:
+    """Return the ``tables`` that a virtual table may name by several tokens, as in `content=api-keys`."""
+    text = folded(definition)
+    return {name for name in tables if name in text and not _WORD.fullmatch(name)}
 
 
 class Model(NamedTuple):
@@ -114,16 +128,26 @@ def model_of(file: DatabaseFile, schema: Schema) -> Model:
     """Return the model of a schema. The caller undoes its changes, since the next request gets the same model."""
     connection = file.open_other(None)
     excluded = schema.excluded()
-    for name in excluded.keys() & (PHYSICAL | _ROW_FUNCTIONS):
-        connection.create_module(name, object())  # type: ignore[arg-type]  # which is no table by itself
-    for each in schema.definitions:
-        if each.name not in excluded:
+    for name in excluded:
+        if name in PHYSICAL or name in _ROW_FUNCTIONS or _is_built_in(connection, name):
+            connection.create_module(name, object())  # type: ignore[arg-type]  # which is no table by itself
+    # VACUUM puts a virtual table behind its shadow tables, whose names it needs.
+    virtual = [each for each in schema.definitions if each.kind == "virtual"]
+    for each in (*virtual, *schema.definitions):
+        if not each.name.startswith(OURS) and each.table not in excluded:
             with suppress(apsw.Error):  # a virtual table has made its own tables already
                 connection.execute(for_model(each.sql, schema.allowed))
     model = Model(connection, schema.allowed, excluded)
     for shadow in model.tables():  # they are allowed with their virtual table
         excluded.pop(shadow, None)
     return model
+
+
+def _is_built_in(empty: SQLiteConnection, name: str) -> bool:
+    """Return whether an empty database has a table such as `json_each`, which would stand in for a missing one."""
+    with suppress(apsw.Error):
+        return bool(empty.execute("SELECT 1 FROM pragma_table_info(?)", (name,)).fetchall())
+    return False
 
 
 def for_model(definition: str, allowed: AllowedTables) -> str:

@@ -41,6 +41,8 @@ SCHEMA = """
     INSERT INTO open_index(open_index) VALUES('rebuild')
     ANALYZE
 """.strip().splitlines()
+FIRES = "INSERT INTO open_log VALUES('fires the trigger')"
+COPIES = "BEGIN INSERT INTO copy(word) SELECT word FROM vault; END"
 
 READS = [
     ("vault", "SELECT * FROM vault"),
@@ -73,7 +75,7 @@ WRITES = [
     ("vault", "INSERT INTO copy(word) VALUES(1) RETURNING (SELECT word FROM vault)"),
     ("vault", "INSERT INTO copy VALUES(1, 1) ON CONFLICT DO UPDATE SET word = (SELECT word FROM vault)"),
     ("vault", "UPDATE copy SET word = vault.word FROM vault"),
-    ("vault", "INSERT INTO open_log VALUES('fires the trigger')"),
+    ("vault", FIRES),
     ("vault", "INSERT INTO copy(word) SELECT word FROM open_index"),
     ("search", "INSERT INTO copy(word) SELECT term FROM open_words"),
     ("sqlite_stat4", "INSERT INTO copy(word) SELECT sample FROM sqlite_stat4"),
@@ -172,6 +174,107 @@ def test_a_table_can_be_given_only_a_listed_name(limited: Client, client: Client
     refused, renamed = limited.execute(*(f"ALTER TABLE open_log RENAME TO {name}" for name in ("other", "open_new")))
     require_refusal(str(refused).encode(), "other", "")
     assert "error" not in renamed and limited.rows("SELECT * FROM open_new") == []
+
+
+@pytest.mark.parametrize("path", ["execute", "execute?queue&wait"])
+@pytest.mark.parametrize("drop", ["DROP TRIGGER fills", "DROP TABLE open_log"])
+def test_a_drop_that_fails_hides_no_trigger(limited: Client, client: Client, path: str, drop: str) -> None:
+    before = content(client)
+    again = "CREATE TABLE IF NOT EXISTS open_log(word)"
+    answer = limited.post(f"/db/{path}", f"{drop}; INSERT INTO copy VALUES('no id', 1)", again, FIRES)
+    assert b"credentials" in answer.body
+    assert content(client) == before
+
+
+@pytest.mark.parametrize("name", ["vault", "by_word", "search_insert"])
+def test_a_trigger_is_checked_whatever_its_name(limited: Client, client: Client, name: str) -> None:
+    client.execute("DROP TRIGGER fills", f"CREATE TRIGGER {name} AFTER INSERT ON open_log {COPIES}")
+    require_refusal(limited.post("/db/execute", FIRES).body, "vault", name)
+
+
+def test_a_trigger_of_another_table_may_have_a_listed_name(limited: Client, client: Client) -> None:
+    assert "error" not in client.execute(f"CREATE TRIGGER copy AFTER INSERT ON vault {COPIES}")[0]
+    assert limited.rows("SELECT * FROM copy") == []
+    require_refusal(limited.post("/db/execute", "DROP TRIGGER IF EXISTS copy").body, "DROP TRIGGER", "")
+
+
+def test_a_search_index_reaches_no_table_by_an_unquoted_name(limited: Client, client: Client) -> None:
+    create = "CREATE VIRTUAL TABLE open_new USING fts4(word, content=Api-Keys)"
+    client.execute('CREATE TABLE "api-keys" AS SELECT word FROM vault')
+    require_refusal(limited.post("/db/execute", create).body, "api-keys", create)
+    client.execute(create)
+    require_refusal(limited.post("/db/query", "SELECT * FROM open_new").body, "api-keys", create)
+    client.execute("DROP TABLE open_new")
+
+
+@pytest.mark.parametrize("table", ["shop_stat", "shop_docsize"])
+def test_a_search_index_adopts_no_other_table(
+    client: Client, node_config: NodeConfig, tmp_path: Path, table: str
+) -> None:
+    client.execute(f"CREATE TABLE {table} AS SELECT 1")
+    shop = permitted(node_config, tmp_path, "execute", tables=["shop"])
+    answer = shop.post("/db/execute", "CREATE VIRTUAL TABLE shop USING fts3(word)", "DROP TABLE shop")
+    require_refusal(answer.body, table, "")
+    assert client.rows(f"SELECT * FROM {table}") == [[1]]
+
+
+def test_a_table_with_the_name_of_a_function_is_refused(limited: Client, client: Client) -> None:
+    client.execute("CREATE TABLE json_tree AS SELECT word AS value FROM vault")
+    require_refusal(limited.post("/db/query", "SELECT value FROM json_tree").body, "json_tree", "")
+
+
+def test_only_a_listed_name_is_dropped_if_it_exists(limited: Client) -> None:
+    for sql in ("DROP TABLE IF EXISTS future", 'DROP VIEW IF EXISTS main."Future";'):
+        require_refusal(limited.post("/db/execute", sql).body, "future", sql)
+    assert "error" not in limited.execute("DROP TABLE IF EXISTS open_future")[0]
+
+
+@pytest.mark.parametrize("module", ["fts5(a)", "fts4(a)", "rtree(a, b, c)"])
+def test_a_listed_virtual_table_is_usable_after_vacuum(limited: Client, client: Client, module: str) -> None:
+    created = client.execute(f"CREATE VIRTUAL TABLE open_new USING {module}", "VACUUM")
+    assert not [result for result in created if "error" in result]
+    assert limited.rows("SELECT * FROM open_new") == []
+    assert "error" not in limited.execute("DROP TABLE open_new")[0]
+
+
+@pytest.mark.parametrize(
+    ("failing", "then"),
+    [
+        ("CREATE UNIQUE INDEX of_copy ON copy(word)", "CREATE INDEX of_copy ON copy(word)"),
+        ("DROP TABLE copy; SELECT missing", "DELETE FROM copy"),
+    ],
+)
+def test_a_failed_schema_change_stops_no_later_statement(limited: Client, failing: str, then: str) -> None:
+    results = limited.execute("INSERT INTO copy(word) VALUES(1), (1)", failing, then, "DELETE FROM vault")
+    assert ["error" in result for result in results] == [False, True, False, True]
+
+
+def test_the_action_of_a_foreign_key_fires_triggers(limited: Client, client: Client) -> None:
+    client.execute(
+        "CREATE TABLE open_parent(id INTEGER PRIMARY KEY)",
+        "CREATE TABLE open_child(id REFERENCES open_parent ON DELETE CASCADE)",
+        f"CREATE TRIGGER deleted AFTER DELETE ON open_child {COPIES}",
+    )
+    limited.execute(
+        "INSERT INTO open_parent VALUES(1)", "INSERT INTO open_child VALUES(1)", "DELETE FROM open_parent"
+    )
+    assert client.rows("SELECT count(*) FROM copy") == [[1]]
+
+
+@pytest.mark.parametrize(
+    ("sql", "error"),
+    [
+        ("ALTER TABLE copy DROP COLUMN word", "vault is not allowed"),
+        ("CREATE VIEW open_new AS SELECT word AS vault FROM copy", "vault is not allowed"),
+        (["CREATE TABLE open_new AS SELECT * FROM copy LIMIT ?", 1], "datatype mismatch"),
+        (
+            "CREATE TABLE open_new AS WITH n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n LIMIT 200000) SELECT i FROM n",
+            "interrupted",
+        ),
+    ],
+)
+def test_a_schema_change_that_the_model_cannot_judge_is_refused(limited: Client, sql: Any, error: str) -> None:
+    assert error in limited.execute(sql)[0]["error"]
 
 
 def test_a_statement_that_cannot_be_checked_is_not_sent(limited: Client, monkeypatch: pytest.MonkeyPatch) -> None:
