@@ -74,7 +74,9 @@ class Outbox:
 
     def send(self) -> Error | None:
         """Send everything after a COMMIT. Return the error to raise once the project's hooks have run, if any."""
-        checks, writes, invalidations = self._checks, self._writes, self.invalidations
+        checks = self._checks
+        writes = self._writes
+        invalidations = self.invalidations
         self.discard()
         for check in checks:
             check()
