@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
+from datetime import time
 from typing import Any
 
 from django.db import NotSupportedError
@@ -57,7 +58,8 @@ def with_locked_rows(connection: Any, sql: str, params: Any, run: Callable[[str,
             f"VALUES {', '.join([f'({row})'] * len(rows))}" if rows else f"SELECT {row.replace('?', 'NULL')} LIMIT 0"
         )
         sql = f"{sql[:start]}SELECT * FROM ({listed}){sql[end:]}"
-        values[first:last] = [value for each in rows for value in each]
+        # The driver parses a time of day, but binds none.
+        values[first:last] = [str(value) if isinstance(value, time) else value for each in rows for value in each]
     return sql, values
 
 

@@ -129,6 +129,16 @@ CONDITIONS = [
     ("id = (SELECT id FROM deal s ORDER BY n DESC, s.id LIMIT 1)", []),
     ("id IN (SELECT id FROM deal ORDER BY code LIMIT 2)", []),
     ("n / 3 = 1 AND n %% 2 = 0", []),
+    ("(sold, id) > (%s, %s)", ["2026-01-01T12:00:00+00:00", 0]),
+    ("(day, sold) = (%s, %s)", [MIDNIGHT, MIDNIGHT.date()]),
+    ("(id, token) IN ((1, %s), (2, %s))", [str(KEY), str(KEY)]),
+    ("sold IN (VALUES (%s))", [MIDNIGHT.date()]),
+    ("CASE paid WHEN 't' THEN 1 ELSE 0 END = 1", []),
+    ("(SELECT count(*) FROM deal s WHERE s.n = deal.n) > %s", ["1"]),
+    ("coalesce(n, 0) = %s OR date_part('year', sold) = '2025'", ["4"]),
+    ("concat(id, n) = '14' OR CAST(id AS text) = '2'", []),
+    ("id IN (WITH s (k, t) AS (SELECT id, sold FROM deal) SELECT k FROM s WHERE t = '2026-01-02')", []),
+    ("'n' || (n + 1) = 'n5'", []),
 ]
 
 
@@ -161,6 +171,16 @@ def test_a_condition_finds_postgresqls_rows_in_each_kind_of_raw_sql(
         ("code LIKE 'a!%%' ESCAPE '!'", []),
         ("code = (SELECT max(code) FROM deal)", []),
         ("random() < 2", []),
+        ("'n' || n + 1 = 'n5'", []),
+        ("code || %s = 'zoetrue'", [True]),
+        ("CAST(%s AS integer) = n", [2.7]),
+        ("round(n, -1) = 0", []),
+        ("substr(code, -1) = code", []),
+        ("ceil(price) / 4 > 2", []),
+        ("(SELECT sum(CAST(n AS bigint)) / 8 FROM deal) > 0", []),
+        ("id IN (SELECT 1 UNION SELECT 2 INTERSECT SELECT 2)", []),
+        ("id IN (WITH s (x) AS (SELECT price FROM deal) SELECT x / 4 FROM s)", []),
+        ("id IN (SELECT x / 4 FROM (SELECT 1 AS x UNION SELECT price FROM deal) s)", []),
     ],
 )
 def test_what_sqlite_would_compute_otherwise_is_refused_unless_marked(
@@ -232,6 +252,31 @@ def test_a_raw_write_stores_what_the_orm_finds(databases: Databases) -> None:
     assert databases.same(ask).error is None
 
 
+@pytest.mark.parametrize(
+    "write",
+    [
+        "INSERT INTO deal VALUES (9, 'a', '', 1.005, 2.6, %(day)s, '2026-1-2', '1:00', %(span)s, %(key)s, 't', '1')",
+        "INSERT INTO deal (id, code, price, n, sold, day, clock, span, token, paid, facts) "
+        "SELECT 9, code, 1.005 AS p, 2.6 AS n, %(day)s AS s, day, clock, span, %(key)s t, paid, facts "
+        "FROM deal WHERE id = 1",
+        "UPDATE deal SET (price, n, sold, token) = (1.005, '3', %(day)s, %(key)s) WHERE id = 4",
+    ],
+)
+def test_each_form_of_a_write_stores_what_the_orm_finds(databases: Databases, write: str) -> None:
+    def ask() -> Any:
+        with rolled_back():
+            sql(write, {"day": MIDNIGHT.date(), "span": timedelta(1), "key": str(KEY)})
+            return Deal.objects.filter(price="1.01", n=3, sold=MIDNIGHT, token=KEY).count()
+
+    assert databases.same(ask).value == 1
+
+
+def test_an_integers_column_gets_no_text_and_no_fraction(databases: Databases) -> None:
+    assert databases.same(lambda: sql("UPDATE deal SET n = %s", [""])).text == "raises DataError"
+    with as_default(databases.here), pytest.raises(NotSupportedError):
+        sql("UPDATE deal SET n = n * %s", [1.5])
+
+
 def test_a_batch_is_raw_sql_too(databases: Databases) -> None:
     with as_default(databases.here):
         (result,) = batches.execute([("UPDATE deal SET n = n WHERE code LIKE 's%%' AND sold >= %s", [MIDNIGHT])])
@@ -263,7 +308,7 @@ VALUES: dict[str, list[Any]] = {
     "code": ["secret", "Secret", "f", "émile"],
     "note": ["a_b", "a"],
     "price": [D("0.30"), D(10), 2.67, 0, "0.1", D("1.005")],
-    "n": [4, 0, D("3.5")],
+    "n": [4, 0, D("3.5"), "4"],
     "sold": [NOON, MIDNIGHT.date(), "2026-01-02", "2026-01-01T07:00:00-05:00", MIDNIGHT.replace(tzinfo=None)],
     "day": [NOON, MIDNIGHT, NOON.date(), "2026-01-02"],
     "clock": [time(12), "12:00", "00:00:00.000005"],
@@ -293,6 +338,9 @@ def random_statement(chance: random.Random) -> tuple[str, list[Any]]:
         column = chance.choice(list(VALUES))
         operand = chance.choice(FORMS).format(column)
         shape = chance.choice(["=", "<", "<=", ">", "<>", "IN", "NOT BETWEEN", "LIKE", "IS DISTINCT FROM"])
+        if shape == "=" and chance.random() < 0.5:
+            form = chance.choice(["({}, id) >= ({}, 2)", "(1, {}) IN ((1, {}))", "CASE {} WHEN {} THEN true END"])
+            return form.format(operand, value(column))
         if shape == "LIKE":
             params.append(chance.choice(["s%", "%e%", "a_b", "%\\%", "%-%", "_mile", "%.__", "t%", "%+00", "%\\\\%"]))
             return f"{chance.choice(['{}', 'CAST({} AS text)', 'code || {}']).format(operand)} LIKE %s"
@@ -357,6 +405,7 @@ def locked_for_others(database: Any) -> list[int]:
         (lambda rows: Deal.objects.filter(n__in=rows.filter(code="adam").values("n"), id=1).delete()[0], [1, 5]),
         (lambda rows: Deal.objects.filter(id__in=rows.order_by("-id")[:2]).update(note="x"), [4, 5]),
         (lambda rows: Deal.objects.filter(id=1).update(sold=rows.filter(id=3).values("sold")), [1, 3]),
+        (lambda rows: Deal.objects.filter(id=1).update(clock=rows.filter(id=3).values("clock")), [1, 3]),
         (lambda rows: Deal.objects.filter(id__in=rows.filter(id=77)).update(n=1), []),
     ],
 )

@@ -13,8 +13,10 @@ from uuid import UUID
 from django.apps import apps
 
 from ....core.sqlite.text import MAX_CACHED_LENGTH, QUERIES, cached_if_short, masked, traits
+from ...gateway.connections import has_node
 from ...migrating.skipping import is_migrating
 from ...raw_refusal import is_marked, refused
+from .outline import at, outline
 from .review import Review
 from .scopes import Columns, kind_of, stored_columns, tables_of
 from .values import Use, spelled
@@ -36,7 +38,7 @@ class Prepared(NamedTuple):
 
     sql: str
     uses: Mapping[int | str, list[Use]]
-    computed: frozenset[int | str]
+    computed: Mapping[int | str, tuple[type, ...]]
 
     def parameters(self, given: Any, connection: Any) -> Any:
         """Return the parameters as the ORM spells them. The driver reports those that are no sequence or mapping."""
@@ -47,10 +49,10 @@ class Prepared(NamedTuple):
         return given
 
     def _value(self, key: int | str, value: Any, connection: Any) -> Any:
+        if isinstance(value, self.computed.get(key, ())):
+            raise refused(self.sql, f"a computation with a {type(value).__name__}, which SQLite does in another way")
         if key not in self.uses and not isinstance(value, _CONVERTED):
             return value
-        if key in self.computed and isinstance(value, Decimal | date | time):
-            raise refused(self.sql, f"a computation with a {type(value).__name__}, a type that SQLite lacks")
         first, *others = (spelled(value, use, connection) for use in self.uses.get(key, _UNKNOWN))
         if any(each != first for each in others):
             raise refused(self.sql, f"the parameter {key} for columns that spell its value in different ways")
@@ -59,23 +61,38 @@ class Prepared(NamedTuple):
 
 def as_it_is(sql: str) -> Prepared:
     """Return SQLite's SQL. Only its parameters get the ORM's spelling, by their types."""
-    return Prepared(sql, {}, frozenset())
+    return Prepared(sql, {}, {})
 
 
 def statement(sql: str, connection: Any, *, has_parameters: bool) -> Prepared:
     """Prepare a cursor's statement. Raise RefusedSql."""
     if not isinstance(sql, str) or is_sqlites(sql):  # the driver reports what is no text
         return as_it_is(sql)
-    if not is_migrating(connection):
+    migrates = is_migrating(connection)
+    if not (migrates or _needs_order_of_columns(sql)):
         return _prepared(sql, connection, (), has_parameters)
+    is_local = not migrates and has_node(connection)
     declared = _registry().tables  # a migration's tables differ from today's models
 
     @cache
     def find(table: str) -> Columns:
-        return stored_columns(connection, table, declared.get(table, {}))
+        return stored_columns(connection, table, declared.get(table, {}), is_local=is_local)
 
     review = Review(sql, find, {}, has_parameters=has_parameters, collates=bool(connection.collation))
     return _edited(sql, review, connection, has_parameters=has_parameters)
+
+
+def _needs_order_of_columns(sql: str) -> bool:
+    """Return whether a text inserts into a model's table without naming columns. Only the table knows their order."""
+    return _inserted_without_columns(sql) in _registry().tables
+
+
+@cached_if_short(2048)
+def _inserted_without_columns(sql: str) -> str:
+    nodes = outline(sql, has_parameters=False).parts if traits(sql).dml else []
+    start = next((place for place, node in enumerate(nodes) if node.word == "into"), len(nodes))
+    after = at(nodes, start + (4 if at(nodes, start + 2).word == "as" else 2))
+    return at(nodes, start + 1).text if after.word else ""
 
 
 def expression(sql: str, connection: Any, query: Any) -> Prepared:
@@ -157,4 +174,4 @@ def _edited(sql: str, review: Review, connection: Any, *, has_parameters: bool) 
     for start, end, text in sorted(edits, key=lambda edit: edit[:2]):
         parts += [sql[position:start], text]
         position = end
-    return Prepared("".join(parts) + sql[position:], dict(review.uses), frozenset(review.computed))
+    return Prepared("".join(parts) + sql[position:], dict(review.uses), dict(review.computed))

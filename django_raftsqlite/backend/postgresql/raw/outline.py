@@ -21,6 +21,7 @@ _RESERVED: Final = frozenset(
     where with
     """.split()  # noqa: SIM905 - a list would take a line for each word
 )
+COMPOUNDS: Final = frozenset(("union", "except", "intersect"))
 _NOT_OPERANDS: Final = frozenset(("keyword", "symbol"))
 
 
@@ -96,7 +97,7 @@ def selected(nodes: list[Node]) -> list[list[Node]]:
     """Return the result columns of the first SELECT among some nodes."""
     start = next((place for place, node in enumerate(nodes) if node.word == "select"), len(nodes)) + 1
     start += at(nodes, start).word in {"distinct", "all"}
-    return items(nodes[start:], "from", "where", "union", "order", "on", "returning")
+    return items(nodes[start:], "from", "where", "order", "limit", "on", "returning", ";", *COMPOUNDS)
 
 
 def descendants(node: Node) -> Iterator[Node]:

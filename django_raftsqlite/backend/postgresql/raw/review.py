@@ -5,14 +5,17 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Mapping
+from datetime import date, time, timedelta
 from decimal import Decimal
+from itertools import pairwise
 from typing import Any, Final
+from uuid import UUID
 
 from ...functions.collation import EN_US
 from ...raw_refusal import refused
 from ..expressions.types import column_field
-from .outline import Node, at, items, outline, selected
-from .scopes import Columns, Scope, Tables, has_outer_join, kind_of
+from .outline import COMPOUNDS, NOTHING, Node, at, items, outline, selected
+from .scopes import WHOLE, Columns, Operand, Scope, Tables, cast_target, has_outer_join, is_query, kind_of
 from .values import Use
 
 _STORED_OTHERWISE: Final = {
@@ -43,7 +46,16 @@ _CASTS: Final = {
 """The types to which SQLite casts as PostgreSQL does, each with the kinds from which it does not."""
 _CONVERTED: Final = frozenset(
     (("float", "numeric"), ("float", "integer"), ("numeric", "integer"), ("date", "datetime"), ("datetime", "date"))
-)
+) | {("datetime", "time")}
+_NUMBERS: Final = frozenset(("integer", "float", "numeric"))
+_CLASSES: Final[dict[str, tuple[type, ...]]] = {
+    "numeric": (Decimal, date, time),
+    "uuid": (UUID,),
+    "boolean": (bool,),
+    "duration": (timedelta,),
+    "float": (float,),
+}
+"""The classes that a parameter may not have where a kind is refused."""
 _EQUALITIES: Final = frozenset(("=", "==", "<>", "!=", "is", "in"))
 _ORDERS: Final = frozenset(("<", "<=", ">", ">=", "between"))
 _AFTER_ORDER: Final = ("limit", "offset", "for", ";")
@@ -62,7 +74,7 @@ class Review:
 
     - ``edits`` has the texts that replace spans of the SQL.
     - ``uses`` has what becomes of each parameter, and ``literals`` the same for constants.
-    - ``computed`` has the parameters that the SQL computes with.
+    - ``computed`` has the parameters that the SQL computes with, each with the classes that it may not have.
     """
 
     def __init__(
@@ -77,7 +89,7 @@ class Review:
         self.edits: list[tuple[int, int, str]] = []
         self.uses: dict[int | str, list[Use]] = defaultdict(list)
         self.literals: dict[Node, Use] = {}
-        self.computed: set[int | str] = set()
+        self.computed: dict[int | str, tuple[type, ...]] = defaultdict(tuple)
         self._sql = sql
         self._has_compiled_parts = bool(_OURS.search(sql))
         whole = outline(sql, has_parameters=has_parameters)
@@ -91,6 +103,7 @@ class Review:
     def _visit(self, parent: Node, scope: Scope) -> None:
         nodes = parent.parts
         assignments = self._assignments(nodes, scope)
+        self._compounds(nodes)
         for node in nodes:
             if node.parts and not self._is_compiled(node):
                 self._visit(node, scope.inner[node])
@@ -110,6 +123,10 @@ class Review:
             self._chain(node, scope.inner[node])
         elif node.kind == "call":
             self._call(node, scope.inner[node])
+            self._arguments(node, scope.inner[node])
+        elif node.kind == "case" and at(node.parts, 0).is_operand:
+            tested = [node.parts[0], *(each for before, each in pairwise(node.parts) if before.word == "when")]
+            self._compare_values([(each, scope.inner[node]) for each in tested])
         elif node.kind == "signed":
             self._refuse(node, scope, _NO_ARITHMETIC - {"numeric"}, "a sign")
 
@@ -123,8 +140,14 @@ class Review:
         """Refuse an operation on an operand of some kinds. A parameter's kind is known only later."""
         for kind in sorted(scope.kinds(node) & kinds):
             raise refused(self._sql, f"{operation} on {_STORED_OTHERWISE[kind]}")
-        if "numeric" in kinds:
-            self.computed.update(each.key for each in scope.leaves(node) if each.kind == "parameter")
+        for each in scope.leaves(node):
+            if each.kind == "parameter":
+                self.computed[each.key] += tuple(found for kind in kinds for found in _CLASSES.get(kind, ()))
+
+    def _compounds(self, nodes: list[Node]) -> None:
+        words = [each.word for each in nodes if each.word in COMPOUNDS]
+        if any(before != word == "intersect" for before, word in pairwise(words)):
+            raise refused(self._sql, "INTERSECT after UNION or EXCEPT, which SQLite computes from left to right")
 
     # ---- operators and functions
 
@@ -140,6 +163,16 @@ class Review:
                 self._refuse(operand, scope, kinds, operator.word)
             if operator.word in {"/", "%"} and not (right.kind == "number" and right.text.strip("-0.")):
                 self._surround(right, _DIVISOR)
+        self._whole_chain(chain, scope)
+
+    def _whole_chain(self, chain: Node, scope: Scope) -> None:
+        operators = {each.word for each in chain.parts[1::2]}
+        if "||" in operators and operators - {"||", "->", "->>"}:
+            raise refused(self._sql, "|| beside arithmetic without parentheses, where SQLite joins the texts first")
+        if "/" in operators and WHOLE in scope.fields(chain) and "float" not in scope.kinds(chain):
+            raise refused(
+                self._sql, "a division of floor(), ceil() or a sum of big integers, whose rest SQLite drops"
+            )
         if _has_inexact_constant(chain, scope):
             raise refused(self._sql, "a computation with an integer and a fraction, which SQLite takes for a float")
 
@@ -158,10 +191,19 @@ class Review:
         for argument, inner in arguments if call.text in _REFUSED_ARGUMENTS else ():
             self._refuse(argument, inner, _REFUSED_ARGUMENTS[call.text], f"{call.text}()")
 
+    def _arguments(self, call: Node, scope: Scope) -> None:
+        """Refuse the calls whose arguments mean something else to SQLite."""
+        arguments = scope.arguments(call)
+        is_negative = any(each.kind == "number" and each.text.startswith("-") for each, _ in arguments[1:])
+        if call.text in {"round", "substr", "substring"} and is_negative:
+            raise refused(self._sql, f"{call.text}() with a negative argument, which means something else here")
+        if call.text == "round" and len(arguments) == 1 and any(map(_is_float_column, scope.fields(call.parts[0]))):
+            raise refused(self._sql, "round() of a float, whose halves PostgreSQL rounds to the even number")
+
     def _cast(self, call: Node, scope: Scope) -> None:
         nodes = call.parts[0].parts
-        target = next((at(nodes, place + 1) for place, node in enumerate(nodes) if node.word == "as"), None)
-        if target is None:
+        target = cast_target(call)
+        if target is NOTHING:
             return
         if (target.kind, target.text) == ("call", "varchar"):
             self._surround(call, f"substr({{}}, 1, {at(target.parts[0].parts, 0).text})")
@@ -199,16 +241,24 @@ class Review:
 
     def _comparison(self, nodes: list[Node], place: int, scope: Scope) -> None:
         operands = _compared(nodes, place)
-        fields = [field for each in operands for field in scope.fields(each)]
+        for column in _by_column(operands, scope, is_list=nodes[place].word == "in"):
+            self._compare_values(column)
+        if nodes[place].word in _ORDERS:
+            self._compare_in_order(operands, scope)
+
+    def _compare_values(self, operands: list[Operand]) -> None:
+        """Give the constants and parameters among some operands the spelling of the others."""
+        fields = [field for each, scope in operands for field in scope.fields(each)]
         kinds = set(map(kind_of, fields))
         if kinds >= {"date", "datetime"}:
             raise refused(self._sql, "a comparison of a date with a datetime, which are texts here")
-        if any(each.kind == "call" and each.text == "random" for each in operands):
+        if any(each.kind == "call" and each.text == "random" for each, _ in operands):
             raise refused(self._sql, "random(), which is a 64-bit integer here")
-        for each in operands if len(kinds) == 1 else ():
-            self._use(each, scope, Use(fields[0]))
-        if nodes[place].word in _ORDERS:
-            self._compare_in_order(operands, scope)
+        if "numeric" not in kinds and kinds <= _NUMBERS and any(_is_column(*each) for each in operands):
+            return  # it converts a text by itself
+        if len(kinds) == 1 or (kinds and kinds <= _NUMBERS):
+            for each, scope in operands:
+                self._use(each, scope, Use(fields[0]))
 
     def _compare_in_order(self, operands: list[Node], scope: Scope) -> None:
         for each in operands:
@@ -236,7 +286,7 @@ class Review:
             source = _sorted_column(term[0], nodes)
             is_operand = not at(term, 1).word or at(term, 1).word in {"asc", "desc", "nulls"}
             if is_operand and not self._is_compiled(term[0]):
-                self._sort(term[0], source, scope, is_compound=any(each.word == "union" for each in nodes))
+                self._sort(term[0], source, scope, is_compound=any(each.word in COMPOUNDS for each in nodes))
             if "nulls" not in words and not (is_operand and self._is_required(source, scope)):
                 self.edits.append((term[-1].end, term[-1].end, " NULLS FIRST" if "desc" in words else " NULLS LAST"))
 
@@ -283,24 +333,30 @@ class Review:
             for item in items(nodes[place + 1 :], "where", "from", "returning", ";") if node.word == "set" else ():
                 signs.add(at(item, 1))
                 if len(item) == 3:
-                    self._assign(item[2], columns.get(item[0].text), scope)
+                    names = item[0].parts[::2] or item[:1]
+                    rows = scope.rows(item[2]) if len(names) > 1 else [[(item[2], scope)]]
+                    self._assign_rows(rows, [columns.get(each.text) for each in names])
         return signs
 
     def _insertion(self, nodes: list[Node], columns: Columns, scope: Scope) -> None:
         nodes = nodes[2:] if at(nodes, 0).word == "as" else nodes
-        names = at(nodes, 0).parts[::2]
-        nodes = nodes[1:] if names else nodes
-        rows = [(selected(nodes), scope)]
-        if at(nodes, 0).word == "values":
-            groups = (each[0] for each in items(nodes[1:], "on", "returning", ";"))
-            rows = [(items(each.parts), scope.inner.get(each, scope)) for each in groups]
-        for row, inner in rows:
-            for place, value in enumerate(row):
-                if len(value) == 1:
-                    self._assign(value[0], columns.get(at(names, place).text), inner)
+        rows = scope.results(nodes)
+        if names := at(nodes, 0).parts[::2]:
+            self._assign_rows(rows, [columns.get(each.text) for each in names])
+            return
+        fields = [each for each in columns.values() if not each.generated]
+        self._assign_rows([row for row in rows if len(row) == len(fields)], fields)
+
+    def _assign_rows(self, rows: list[list[Operand]], fields: list[Any]) -> None:
+        for row in rows:
+            for (value, scope), field in zip(row, fields, strict=False):
+                self._assign(value, field, scope)
 
     def _assign(self, value: Node, field: Any, scope: Scope) -> None:
         self._use(value, scope, Use(field, is_assigned=True))
+        if kind_of(field) in {"integer", "numeric"} and not self._is_compiled(value):
+            for each in set(scope.terms(value)).difference(scope.leaves(value)):
+                self.computed[each.key] += (float,)
         sources = [] if value.kind == "number" or self._is_compiled(value) else scope.fields(value)
         for source in sources:
             if _needs_conversion(column_field(source), column_field(field)):
@@ -317,6 +373,29 @@ def _compared(nodes: list[Node], place: int) -> list[Node]:
     if "collate" in {at(nodes, left - 1).word, at(nodes, right + 1).word}:
         return []
     return [at(nodes, each) for each in places if at(nodes, each).is_operand]
+
+
+def _by_column(operands: list[Node], scope: Scope, *, is_list: bool) -> list[list[Operand]]:
+    """Return the operands that a comparison compares with each other. Rows have several such sets."""
+    if not operands:
+        return []
+    rows = scope.rows(operands[0])
+    if not rows or len(rows[0]) < 2:
+        return [[(each, scope) for each in operands]]
+    for each in operands[1:]:
+        found = scope.rows(each)
+        if is_list and not is_query(each):
+            found = [row for member, inner in found[0] for row in inner.rows(member)]
+        rows += found
+    return [list(column) for column in zip(*rows, strict=False)]
+
+
+def _is_column(node: Node, scope: Scope) -> bool:
+    return node.kind == "name" and node.text not in scope.aliases
+
+
+def _is_float_column(field: Any) -> bool:
+    return bool(field.name) and kind_of(field) == "float"
 
 
 def _places(node: Node, scope: Scope) -> int | None:

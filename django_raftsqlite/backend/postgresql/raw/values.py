@@ -33,7 +33,9 @@ def spelled(value: Any, use: Use, connection: Any) -> Any:
     """Return what to give SQLite for a value. Raise DataError if it is no value of the field's type."""
     field = column_field(use.field)
     kind = kind_of(field)
-    if isinstance(value, str):
+    if isinstance(value, str) and kind in {"integer", "float"}:
+        value = _number(value, kind, use)
+    elif isinstance(value, str):
         value = _parsed(value, kind, field, connection)
     value = _converted(value, kind, use, connection)
     if use.is_assigned and kind in {"numeric", "integer", "text"}:
@@ -41,6 +43,15 @@ def spelled(value: Any, use: Use, connection: Any) -> Any:
     if isinstance(value, Decimal):  # a column of an unknown type converts a text by itself
         return value if use.is_assigned and kind == "other" else computed(bound, [value])[0]
     return _by_type(value, connection)
+
+
+def _number(text: str, kind: str, use: Use) -> Any:
+    """Return the number for a text. SQLite would store any text, and compare none with a computed number."""
+    if use.is_assigned:
+        return computed(casts.parse, "bigint" if kind == "integer" else kind, text)
+    if not _DECIMAL.fullmatch(text):
+        return text
+    return int(text) if re.fullmatch(r"\s*[-+]?\d{1,18}\s*", text) else float(text)
 
 
 def _parsed(text: str, kind: str, field: Any, connection: Any) -> Any:
@@ -67,8 +78,8 @@ def _converted(value: Any, kind: str, use: Use, connection: Any) -> Any:
     if kind == "date" and isinstance(value, datetime):
         moment = datetime.fromisoformat(connection.ops.adapt_datetimefield_value(value))
         return moment.date() if use.is_assigned or moment.time() == time() else moment
-    if kind == "text" and isinstance(value, UUID | Decimal):
-        return str(value)
+    if kind == "text" and isinstance(value, UUID | Decimal | bool):
+        return str(value).lower() if isinstance(value, bool) else str(value)
     if kind == "array" and isinstance(value, list):
         return stored_array(value, use.field, limits=use.is_assigned)
     return _rounded(value, kind) if use.is_assigned else value
