@@ -396,6 +396,7 @@ def _forget_in_child() -> None:
     A connection inside an atomic block is left to fail, since the block's transaction is the parent's.
     """
     for wrapper in list(_connected):
+        wrapper.outbox.discard()  # only the parent sends it
         if not wrapper.in_atomic_block:
             wrapper.connection = None
     _connected.clear()

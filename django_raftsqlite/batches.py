@@ -207,7 +207,7 @@ class _Sent:
         self.asked = _asked(connection, statements)
         self.fences = getattr(connection, "_fences", ())
         if in_own_transaction(connection):
-            send_after_commit(connection, self.deliver)
+            send_after_commit(connection, self.deliver, timeout=self.timeout or 0.0)
         else:
             self.deliver()
 

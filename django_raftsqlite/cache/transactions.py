@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
 from ..backend.gateway import Gateway
+from ..backend.gateway.batches import GRACE_SECONDS
 from ..backend.gateway.connections import committing_connections
 from ..core import exceptions
 from .statements import Asked, Origin, repeated_deletes, repeated_pattern
@@ -58,13 +59,13 @@ class Deletions:
     def note_added(self, name: str) -> None:
         self._added.add(name)
 
-    def is_needed(self, *, after_queue: bool) -> bool:
+    def is_needed(self, *, after_queue: bool, timeout: float) -> bool:
         """See Invalidation."""
         if not (self._names or self._patterns):
             return False
         try:
-            if after_queue:
-                self._node.batches.flush()
+            if after_queue and not (self._node.batches.flush() or self._node.batches.flush(timeout + GRACE_SECONDS)):
+                return True
             return self._node.position() != self._position
         except exceptions.Error:
             return True

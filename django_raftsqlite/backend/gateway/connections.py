@@ -63,8 +63,11 @@ def committing_connections() -> list[Any]:
     ]
 
 
-def send_after_commit(connection: Any, write: Callable[[], object]) -> None:
-    """Put a write into the outbox of the open ``atomic()`` block. Raise if that block can never commit."""
+def send_after_commit(connection: Any, write: Callable[[], object], *, timeout: float = 0.0) -> None:
+    """Put a write into the outbox of the open ``atomic()`` block. Raise if that block can never commit.
+
+    ``timeout`` is the write's own, if it has one.
+    """
     require_node(connection)
     if not connection.in_atomic_block:
         raise TransactionManagementError(
@@ -76,7 +79,7 @@ def send_after_commit(connection: Any, write: Callable[[], object]) -> None:
     if begun_by_test_case(connection.atomic_blocks):
         connection.on_commit(write, robust=True)  # for captureOnCommitCallbacks(), since nothing commits
     else:
-        connection.outbox.add_write(write)
+        connection.outbox.add_write(write, timeout)
 
 
 def in_test_transaction(connection: Any) -> bool:

@@ -16,8 +16,11 @@ logger = logging.getLogger("django_raftsqlite.batches")
 class Invalidation(Protocol):
     """A transaction's deletions from one cache, which have taken effect once."""
 
-    def is_needed(self, *, after_queue: bool) -> bool:
-        """Return whether rows may have changed since. With ``after_queue``, first wait for the queued writes."""
+    def is_needed(self, *, after_queue: bool, timeout: float) -> bool:
+        """Return whether rows may have changed since. With ``after_queue``, first wait for the queued writes.
+
+        Those may take the database's timeout, or their own ``timeout``.
+        """
 
     def repeat(self) -> None:
         """Delete the entries again. Raise the exceptions of ``django.db``."""
@@ -43,14 +46,16 @@ class Outbox:
         """Forget everything, because the transaction has ended without a COMMIT."""
         self._checks: list[Callable[[], object]] = []
         self._writes: list[Callable[[], object]] = []
+        self._timeout = 0.0  # the longest that a write has of its own
         self._savepoints: list[tuple[str, int]] = []  # each with the number of earlier writes
         self.invalidations: dict[Hashable, Invalidation] = {}
 
     def add_check(self, check: Callable[[], object]) -> None:
         self._checks.append(check)
 
-    def add_write(self, write: Callable[[], object]) -> None:
+    def add_write(self, write: Callable[[], object], timeout: float = 0.0) -> None:
         self._writes.append(write)
+        self._timeout = max(self._timeout, timeout)
 
     # ---- savepoints
 
@@ -77,6 +82,7 @@ class Outbox:
         checks = self._checks
         writes = self._writes
         invalidations = self.invalidations
+        timeout = self._timeout
         self.discard()
         for check in checks:
             check()
@@ -88,7 +94,7 @@ class Outbox:
                 logger.exception("a write could not be sent after the COMMIT on database %r", self._alias)
         failure = None
         for invalidation in invalidations.values():
-            if invalidation.is_needed(after_queue=bool(writes)):
+            if invalidation.is_needed(after_queue=bool(writes), timeout=timeout):
                 failure = self._repeat(invalidation, "was committed") or failure
         return failure
 

@@ -32,6 +32,7 @@ FEATURES = (
     *WRITES,
     *BUFFERS,
     *("race", "fork", "transfer", "outage", "lapse", "elsewhere", "manual", "savepoint", "hook", "queue", "query"),
+    "stall",
 )
 """What can be left out of the histories, to look past a fault that is known."""
 CLUSTER_EVERY = 8
@@ -82,7 +83,7 @@ class Author:
         weights = {"call": 22, "rival": 14, "queue": 7, "query": 2, "race": 3, "outage": 2}
         weights |= {"transfer": 1.5, "fork": 0.25, "lapse": 0.05}
         if depth == 0:
-            weights["transaction"] = 4
+            weights |= {"transaction": 4, "stall": 0.2}
         else:
             weights |= {"write": 3, "hook": 3, "savepoint": 6 if depth < 3 else 0}
         match kind := self._choose(weights):
@@ -110,7 +111,7 @@ class Author:
                 return Step(kind, self._random.choice(["refused", "unknown"]), self._call())
             case "transfer":
                 return Step(kind, self._random.choice(["cache", "site"]), body=self._actions())
-            case "call" | "lapse":
+            case "call" | "lapse" | "stall":
                 return Step(kind, call=self._call())
             case _:
                 return Step(kind)
@@ -120,7 +121,8 @@ class Author:
         body = self._body(depth=1, most=7)
         if self._random.random() < 0.8:
             body = (Step("write"), *body)
-        return Step("transaction", f"{self._choose({'atomic': 7, 'manual': 1})} {self._choose(ends)}", body=body)
+        kinds = {"atomic": 7, "manual": 1, "fork": 0.1}
+        return Step("transaction", f"{self._choose(kinds)} {self._choose(ends)}", body=body)
 
     def _body(self, depth: int, most: int) -> tuple[Step, ...]:
         return tuple(self._step(depth) for _ in range(self._random.randint(1, most)))

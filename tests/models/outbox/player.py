@@ -8,6 +8,7 @@ from array import array
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import count
 from typing import Any
 
@@ -223,12 +224,20 @@ class Player:
             transaction.savepoint_commit(savepoint, alias)
 
     @contextmanager
-    def _manual_transaction(self, alias: str) -> Iterator[None]:
+    def _manual_transaction(self, alias: str, *, forks: bool) -> Iterator[None]:
+        """Commit by hand. If it ``forks``, a child commits first, which must send nothing."""
+
+        def commit_in_child() -> None:
+            transaction.commit(alias)
+            assert later.flush(using=alias)
+
         transaction.set_autocommit(False, alias)
         try:
             self._site.sql("INSERT INTO sale VALUES (NULL)")
             with transaction.atomic(alias):
                 yield
+            if forks:
+                in_child(commit_in_child)
             transaction.commit(alias)
         finally:
             transaction.rollback(alias)
@@ -236,9 +245,9 @@ class Player:
 
     def transaction(self, step: Step, caller: Caller) -> None:
         kind, _, end = step.how.partition(" ")
-        caller.transaction = Transaction(is_atomic=kind == "atomic", has_written=kind == "manual")
+        caller.transaction = Transaction(is_atomic=kind == "atomic", has_written=kind != "atomic")
         self._hooks_run = []
-        block = transaction.atomic if kind == "atomic" else self._manual_transaction
+        block = transaction.atomic if kind == "atomic" else partial(self._manual_transaction, forks=kind == "fork")
         errors: set[type | None] = {Undo}
         raised: type | None = None
         try:
@@ -261,6 +270,18 @@ class Player:
         if end == "committed" and awaited:  # or a request could fill the cache from the rows before them
             self._require_events(flush=False)
         self._require_entries()
+
+    def stall(self, step: Step, caller: Caller) -> None:
+        """Delete a key in a transaction whose queued write is slow, but has a long timeout of its own."""
+        self._require_events(flush=True)
+        data = b"%d" % next(self._payloads)
+        caller.transaction = Transaction(is_atomic=True, queued=[data])
+        with self._site.stalled(), transaction.atomic(self._alias):
+            batches.send([("INSERT INTO event(data) VALUES (%s)", [data])], using=self._alias, timeout=WAIT_SECONDS)
+            self._dictionary.observe([caller.ask(replace(step.call, name="delete", key=KEYS[0]))])
+            self._expect_commit(caller.transaction, in_outage=False)
+        caller.transaction = None
+        self._require_events(flush=False)
 
     def _expect_commit(self, done: Transaction, *, in_outage: bool) -> set[type | None]:
         """Commit in the model, and return the errors that the real block may end with."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import sqlite3
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -18,6 +19,7 @@ from django.core.management import call_command
 from django.db import connections, models
 
 from django_raftsqlite import dbapi
+from django_raftsqlite.backend.gateway import gateway
 from django_raftsqlite.cache import GroupCache
 from tests.support.ports import free_ports
 
@@ -25,6 +27,7 @@ from .dictionary import DEFAULT_TIMEOUT
 
 PATIENT = {"timeout": 30, "lease_timeout": 20}
 """Options with which a busy machine causes no errors."""
+STALL_SECONDS = 0.05
 
 
 class Parcel(list[int]):
@@ -78,6 +81,23 @@ class Site:
             raise dbapi.CommitOutcomeUnknown("the leader was lost")
 
         with mock.patch.object(node, "submit_groups", fail):
+            yield
+
+    @contextmanager
+    def stalled(self) -> Iterator[None]:
+        """Have the site's queued writes take longer than the database's ``timeout``, which this shortens."""
+        queue = gateway(self.database).batches
+        node = queue.node.ordered()
+        submit = node.submit_groups
+
+        def delay(*arguments: Any, **options: Any) -> Any:
+            time.sleep(STALL_SECONDS)
+            return submit(*arguments, **options)
+
+        with (
+            mock.patch.object(node, "submit_groups", delay),
+            mock.patch.object(queue, "_timeout", STALL_SECONDS / 10),
+        ):
             yield
 
 

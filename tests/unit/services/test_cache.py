@@ -513,6 +513,26 @@ def test_a_deletion_is_repeated_after_the_transactions_queued_writes(
     assert cache.get("price") is None
 
 
+@pytest.mark.usefixtures("site")
+def test_the_repetition_waits_as_long_as_a_queued_write_may_take(
+    cache: GroupCache, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fill_late(*arguments: Any, **options: Any) -> Any:
+        time.sleep(batches.GRACE_SECONDS * 2)
+        cache.set("price", "old")
+        return submit(*arguments, **options)
+
+    with transaction.atomic(using="shop"):
+        node = connections["shop"].connection.node
+        submit = node.ordered().submit_groups
+        monkeypatch.setattr(node.ordered(), "submit_groups", fill_late)
+        monkeypatch.setattr(batches.sender(node, 0.01), "_timeout", 0.01)
+        queued.send(["INSERT INTO sale VALUES (NULL)"], using="shop", timeout=60)
+        cache.delete("price")
+    assert queued.flush(using="shop", timeout=60)
+    assert cache.get("price") is None
+
+
 def test_a_new_version_has_the_increments_that_came_between(
     cache: GroupCache, node: ProcessNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -92,3 +92,18 @@ def test_a_forked_child_cannot_queue_a_write_in_its_parents_transaction() -> Non
         later.insert(Event(text="parent"))
         in_child(queue)
     assert texts() == ["parent"]
+
+
+@pytest.mark.usefixtures("by_hand")
+def test_a_forked_childs_commit_does_not_send_its_parents_writes() -> None:
+    def commit() -> None:
+        transaction.commit()
+        assert later.flush()
+
+    Event.objects.create(text="undone")
+    with transaction.atomic():
+        later.insert(Event(text="queued and undone"))
+    in_child(commit)
+    transaction.rollback()
+    transaction.set_autocommit(True)
+    assert texts() == []
