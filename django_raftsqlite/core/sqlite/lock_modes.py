@@ -24,7 +24,7 @@ EVERYTHING = RowLock("", WHOLE, LOCKED | KEY)
 """The lock on the whole database."""
 
 MAX_ROWS = 100_000
-"""The most rows of a table that a transaction locks one by one. Above that, lock escalation takes the table."""
+"""The most rows that one statement locks one by one. Above that, it locks their tables."""
 
 
 def conflicts(mode: int) -> int:

@@ -6,7 +6,6 @@ import logging
 import secrets
 import threading
 import time
-from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import compress, count
@@ -30,9 +29,8 @@ from ...node.messages.locks import (
     Owner,
     Reply,
 )
-from ...sqlite import lock_modes
 from ...sqlite.entry import RowLock
-from ...sqlite.lock_modes import CHANGED, EVERYTHING, KEY, LOCKED, PROBE, SHARED, UNIQUE_VALUE, WHOLE, describe_key
+from ...sqlite.lock_modes import CHANGED, EVERYTHING, LOCKED, PROBE, SHARED, UNIQUE_VALUE, WHOLE, describe_key
 from ..activity import Activity
 from ..errors import rolled_back
 from ..waiting.deadline import RETRY_SECONDS, Deadline, wait_for_write_lock
@@ -103,7 +101,6 @@ class RowLocks:
         self._unreported: list[_Key] = []
         self._journal: list[tuple[_Key, int]] = []  # each change of a mode, with the mode before
         self._reduced: list[RowLock] = []  # for the next request
-        self._rows: Counter[str] = Counter()
         self._next_ids: dict[str, int] = {}
         self._term = 0  # of the last grant
         self._granted_at = 0  # the log index of that grant
@@ -132,19 +129,8 @@ class RowLocks:
     # ---- taking locks
 
     def missing(self, locks: Iterable[RowLock]) -> list[RowLock]:
-        """Return those locks that are not held. Above the limit of rows, their table is locked instead."""
-        held = self._held
-        found = _not_covered(dict.fromkeys(locks), self._held)
-        if len(held) + len(found) <= lock_modes.MAX_ROWS:
-            return found
-        rows = self._rows + Counter(lock.table for lock in found if _is_row(lock.mode) and lock[:2] not in held)
-        escalated = (
-            RowLock(table, WHOLE, LOCKED | CHANGED | mode & KEY)
-            if mode & LOCKED and rows[table] > lock_modes.MAX_ROWS
-            else RowLock(table, key, mode)
-            for table, key, mode in found
-        )
-        return list(dict.fromkeys(escalated))
+        """Return those locks that are not held."""
+        return _not_covered(dict.fromkeys(locks), self._held)
 
     def acquire(
         self,
@@ -227,7 +213,6 @@ class RowLocks:
             if mode != PROBE:
                 self._journal.append((key, before))
                 self._held[key] = before | mode
-                self._rows[table] += not before and _is_row(mode)
                 keys.append(key)
         return keys
 
@@ -268,7 +253,6 @@ class RowLocks:
         self._journal[mark:] = [change for change in changes if change[0] in kept]
         for key, mode in reversed(changes):
             if key not in kept and key in self._held:
-                self._rows[key[0]] -= not mode and _is_row(self._held[key])
                 _set(self._held, key, mode & self._held[key])
                 undone[key] = None
         return undone
@@ -559,10 +543,6 @@ def _not_covered(locks: Iterable[RowLock], modes: Mapping[_Key, int]) -> list[Ro
             if mode & ~(has | UNIQUE_VALUE) and not (has & LOCKED and mode in {PROBE, SHARED}):
                 found.append(lock)
     return found
-
-
-def _is_row(mode: int) -> bool:
-    return mode & (LOCKED | UNIQUE_VALUE) == LOCKED
 
 
 def _set(modes: dict[_Key, int], key: _Key, mode: int) -> None:

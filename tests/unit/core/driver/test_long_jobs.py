@@ -203,16 +203,14 @@ def test_two_tenants_change_thousands_of_rows_of_one_table_without_waiting_for_e
     assert site.rows("SELECT DISTINCT n FROM item WHERE id % 2 = 0") == [(3,)]
 
 
-@pytest.mark.parametrize(("rows", "waits"), [(20, False), (21, True)])
-def test_a_table_is_locked_above_the_limit_of_rows_which_counts_no_unique_values_or_repeats(
-    site, monkeypatch, rows, waits
-):
+def test_a_job_of_any_number_of_rows_passes_other_holders_in_its_table_and_lets_writers_pass(site, monkeypatch):
     monkeypatch.setattr(lock_modes, "MAX_ROWS", 20)
-    job = paused(site, *(f"INSERT INTO item (name) VALUES ('{n}')" for n in range(rows)))
-    job.execute("UPDATE item SET n = 5 WHERE id > 3")
-    job.transaction.yield_lock(Urgency.IF_SAFE)
-    assert site.start(site.connect().execute, FIRST).done() != waits
+    checkout = paused(site, SECOND)
+    job = paused(site, *(f"INSERT INTO item (name) VALUES ('{n}')" for n in range(50)))
+    assert site.start(site.connect().execute, FIRST).done()
     job.commit()
+    checkout.commit()
+    assert site.rows("SELECT count(*), sum(n) FROM item") == [(53, 2)]
 
 
 def test_a_large_write_outside_a_transaction_locks_only_its_rows_while_it_waits(site):
@@ -363,14 +361,10 @@ def many(site, monkeypatch):
     [
         [f"SELECT n FROM item WHERE id IN (SELECT id FROM item WHERE id = 1 {FOR_UPDATE})"],
         [f"SELECT n FROM offer WHERE 0 {FOR_UPDATE}"],
-        ["UPDATE item SET n = n WHERE id = 2", "UPDATE item SET n = n WHERE id = 3", ADD, ADD, ADD, ADD],
     ],
-    ids=["a subquery", "a view", "too many rows"],
+    ids=["a subquery", "a view"],
 )
-def test_a_job_keeps_its_lock_on_a_table_when_its_large_statements_lock_their_rows(
-    site, monkeypatch, locks_a_table, place
-):
-    monkeypatch.setattr(lock_modes, "MAX_ROWS", 5)
+def test_a_job_keeps_its_lock_on_a_table_when_its_large_statements_lock_their_rows(site, locks_a_table, place):
     job = paused(site, *[LARGE] * place, *locks_a_table, *[LARGE] * (2 - place))
     site.start(site.connect().execute, "INSERT INTO many (_rowid_, n) VALUES (9, 0)").result(0)
     waiter = site.start(site.connect().execute, FIRST)

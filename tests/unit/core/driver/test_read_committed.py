@@ -638,14 +638,12 @@ def test_row_locks_are_renewed_again_after_a_shortage(site, monkeypatch, error):
     holder.commit()
 
 
-def test_many_small_writes_add_up_to_a_lock_on_the_table(site, monkeypatch):
+def test_many_small_writes_never_add_up_to_a_lock_on_the_table(site, monkeypatch):
     monkeypatch.setattr(lock_modes, "MAX_ROWS", 1)
     holder = site.begin(FIRST, SECOND)
     site.rows("INSERT INTO line (item) VALUES (3)")
-    waiter = site.start(site.connect().execute, "UPDATE item SET n = 5 WHERE id = 3")
-    assert not waiter.done()
+    assert site.start(site.connect().execute, "UPDATE item SET n = 5 WHERE id = 3").done()
     holder.commit()
-    waiter.result(scaled(10))
     assert site.rows("SELECT n FROM item") == [(1,), (1,), (5,)]
 
 
