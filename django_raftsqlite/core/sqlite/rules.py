@@ -44,6 +44,8 @@ class Rules(NamedTuple):
     """All members rebuild their computed indexes when this rule begins. Then each keeps them right for its SQLite."""
     reads_whole_names: bool
     """A name without quotes may have symbols and combining marks, as in SQLite."""
+    hashes_written_rows: bool
+    """Members with different SQLites compare the rows of a large write or a migration, and not its whole tables."""
 
 
 @cache
@@ -64,6 +66,7 @@ def rules_of(protocol: int) -> Rules:
         detects_replaced_rows=protocol >= 10,
         rebuilds_indexes=protocol >= 11,
         reads_whole_names=protocol >= 11,
+        hashes_written_rows=protocol >= 11,
     )
 
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from itertools import chain, islice
 
@@ -39,11 +40,12 @@ from .replaced_rows import ReplacedRows
 from .rowids import LARGEST_BYTES, Rowids
 from .table_digest import hash_tables, written_tables
 from .write_sets import find_miswritten
+from .written_rows import WrittenRows
 
 MAX_ROWS = 500
 """The most rows that a direct write may change and still have them hashed. Above that, nodes compare the count."""
 MAX_ROWS_WHILE_MOVING = 20_000
-"""The same while the members have different SQLites. Above that, they compare the whole tables."""
+"""The same while the members have different SQLites. Above that, they read the written rows back."""
 
 _RETRIED = (apsw.BusyError, apsw.LockedError, apsw.InterruptError, apsw.ProtocolError)
 _DEFERRED_FAILED = StatementError(apsw.SQLITE_CONSTRAINT_FOREIGNKEY, "FOREIGN KEY constraint failed")
@@ -113,6 +115,7 @@ class TransactionRunner:
         self._changed_schema = False
         self._rules = rules_of(1)
         self._moving = False
+        self._written: WrittenRows | None = None
         self.statement = ""
         self.c_functions: frozenset[str] = frozenset()
 
@@ -262,15 +265,29 @@ class TransactionRunner:
     def _thoroughly(
         self, run: Callable[[], Decision], logged: LoggedTransaction, done: frozenset[str], seen: SeenChanges | None
     ) -> Decision:
-        """Like :meth:`_digested`, but also hash the returned rows, and the tables whose changes are only counted."""
-        with written_tables(self._connection, defines=not DDL.isdisjoint(done)) as tables:
+        """Like :meth:`_digested`, but also hash the returned rows, and the rows whose changes are only counted."""
+        with self._unrecorded_changes(done) as hash_changes:
             decision = self._digested(run, logged, done, seen)
         answers = [decision.outcome.result, *chain(*decision.outcome.groups or ())]
         decision.changes += pack([each.rows for each in answers if isinstance(each, Result)])
         if decision.partial:
-            decision.changes += hash_tables(self._connection, tables)
+            decision.changes += hash_changes()
             decision.partial = False
         return decision
+
+    @contextmanager
+    def _unrecorded_changes(self, done: frozenset[str]) -> Iterator[Callable[[], bytes]]:
+        """Yield a function that hashes, after the block, what the block has written."""
+        if not self._rules.hashes_written_rows:
+            with written_tables(self._connection, defines=not DDL.isdisjoint(done)) as tables:
+                yield lambda: hash_tables(self._connection, tables)
+            return
+        self._written = WrittenRows(self._connection)
+        try:
+            with self._written.watching():
+                yield self._written.digest
+        finally:
+            self._written = None
 
     def _digested(
         self,
@@ -491,6 +508,8 @@ class TransactionRunner:
             self.c_functions |= c_functions_of_statement(statement.sql, statement.parameters)
         if suspected and self._rowids.exhausted(statement.sql):
             raise _Undone(_NO_ROWID_LEFT)
+        if self._written is not None:
+            self._written.before(statement.sql)
         try:
             result = run(connection, statement)
         except apsw.FullError as error:

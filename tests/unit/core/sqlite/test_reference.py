@@ -32,6 +32,14 @@ LEFT_OUT = {
         "DROP TABLE t",
         "ALTER TABLE c RENAME TO t",
     ],
+    "a new column": ["ALTER TABLE t ADD b", "UPDATE t SET b = abs(1) WHERE id = 1"],
+    "very many deleted rows": ["DELETE FROM t WHERE id > abs(1)"],
+    "negative rowids": ["INSERT INTO t SELECT -id, abs(1) FROM t"],
+    "a column named like the rowid": ["CREATE TABLE c(_rowid_, a)", "INSERT INTO c VALUES (NULL, abs(1))"],
+    "a replaced row": [
+        "CREATE UNIQUE INDEX i ON t(id % 1000 + iif(id > 1000, abs(1), 0))",
+        "REPLACE INTO t VALUES (1001, 0)",
+    ],
 }
 
 
@@ -44,12 +52,12 @@ def member(make_replica, monkeypatch):
     """Return a maker of replicas whose abs() gives a chosen value."""
     monkeypatch.setattr(transactions, "MAX_ROWS_WHILE_MOVING", 600)
 
-    def make(value, *, moving):
+    def make(value, *, moving, protocol=NEWEST):
         def register(registry):
             registry.create_function("abs", 1, lambda _: value, deterministic=True)
 
         replica = make_replica(*SCHEMA, f"INSERT INTO t {FILL}", f"INSERT INTO w {FILL}", registrars=[register])
-        replica.apply(use_protocol(NEWEST), use_sqlite("old", moving))
+        replica.apply(use_protocol(protocol), use_sqlite("old", moving))
         return replica
 
     return make
@@ -57,8 +65,9 @@ def member(make_replica, monkeypatch):
 
 @pytest.mark.parametrize("case", LEFT_OUT)
 @pytest.mark.parametrize("value", [1, 2])
-def test_a_member_commits_such_changes_only_if_they_are_the_same(member, case, value):
-    witness, replica = member(1, moving=True), member(value, moving=True)
+@pytest.mark.parametrize("protocol", [10, NEWEST])
+def test_a_member_commits_such_changes_only_if_they_are_the_same(member, case, value, protocol):
+    witness, replica = member(1, moving=True, protocol=protocol), member(value, moving=True, protocol=protocol)
     witness.done(*LEFT_OUT[case])
     Confirmation("new", replica.machine).known = {witness.machine.applied_index: {witness.machine.digest}}
     if value == 1:
@@ -68,6 +77,26 @@ def test_a_member_commits_such_changes_only_if_they_are_the_same(member, case, v
             replica.run(*LEFT_OUT[case])
         assert replica.rows("SELECT sum(t.a + w.a) FROM t JOIN w USING (id)") == [(0,)]
     assert (replica.machine.state == witness.machine.state) == (value == 1)
+
+
+@pytest.mark.parametrize(
+    "statements",
+    [
+        ["ALTER TABLE t ADD b"],
+        ["ALTER TABLE t ADD b NOT NULL DEFAULT 0", "UPDATE t SET b = 1 WHERE id = 1"],
+        ["ALTER TABLE t RENAME a TO b", "ALTER TABLE t RENAME TO u"],
+        ["UPDATE t SET a = 1 WHERE id <= 650"],
+        ["DELETE FROM t WHERE id <= 650"],
+    ],
+    ids=" ".join,
+)
+def test_the_digest_reads_no_row_that_the_transaction_has_not_written(member, statements):
+    replicas = member(1, moving=False), member(2, moving=False)
+    for replica in replicas:
+        replica.done("UPDATE t SET a = iif(id = 700, abs(1), 0)")  # which is only counted
+        replica.apply(use_sqlite("old", True))
+        replica.done(*statements)
+    assert replicas[0].machine.digest == replicas[1].machine.digest
 
 
 def test_a_large_change_from_before_the_move_cannot_be_confirmed(member):
