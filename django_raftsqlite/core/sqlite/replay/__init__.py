@@ -6,7 +6,7 @@
 - ``draft`` holds the package's own state until COMMIT. That state includes the ``ledger`` of origins and outcomes,
   which ensures that each request is applied once, and the cluster's ``locks``.
 - ``digest`` records a transaction's changes for the running digest, and ``inserts`` is a faster way for one new row.
-  If the changes cannot be recorded, ``written_rows`` reads the rows back, or ``table_digest`` hashes whole tables.
+  If the changes cannot be recorded, ``table_digest`` reads the written rows back, or hashes whole tables.
 - ``rowids`` detects tables that have used the largest rowid, after which SQLite picks rowids at random.
 - ``replaced_rows`` makes the change feed's consumers reload if REPLACE may have deleted a row unseen.
 - ``parts`` splits and reassembles a transaction that is too large for one entry.

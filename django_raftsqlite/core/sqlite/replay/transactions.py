@@ -38,9 +38,8 @@ from .inserts import Inserts, Target
 from .parts import StoredStatements
 from .replaced_rows import ReplacedRows
 from .rowids import LARGEST_BYTES, Rowids
-from .table_digest import hash_tables, written_tables
+from .table_digest import WrittenRows, hash_tables, written_tables
 from .write_sets import find_miswritten
-from .written_rows import WrittenRows
 
 MAX_ROWS = 500
 """The most rows that a direct write may change and still have them hashed. Above that, nodes compare the count."""
