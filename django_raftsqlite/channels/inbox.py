@@ -41,10 +41,10 @@ class _Queue:
         while self.messages and self.messages[0][0] <= now:
             self.messages.popleft()
 
-    def is_full(self, now: float) -> bool:
+    def is_full(self, now: float, under_way: int = 0) -> bool:
         self.expire(now)
         being_read = self.waiters or now - self.read < SWEEP_INTERVAL_SECONDS
-        return len(self.messages) >= self.capacity * (BURST if being_read else 1)
+        return len(self.messages) + under_way >= self.capacity * (BURST if being_read else 1)
 
 
 @dataclass(slots=True)
@@ -96,10 +96,10 @@ class Inbox:
         with self._mutex:
             self._queue(channel)
 
-    def is_full(self, channel: str) -> bool:
-        """Return whether a channel of this process has no room."""
+    def is_full(self, channel: str, under_way: int) -> bool:
+        """Return whether a channel of this process has no room behind the messages that are ``under_way``."""
         with self._mutex:
-            return channel in self._queues and self._queues[channel].is_full(monotonic())
+            return channel in self._queues and self._queues[channel].is_full(monotonic(), under_way)
 
     def put(self, channel: str, seconds: float, body: bytes) -> None:
         """Keep a message that was taken from a named channel until a task asks for it."""

@@ -251,13 +251,17 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
             await self._run(process.threads, outbox.wait, batch, STALLED_SECONDS)
 
     def _is_full(self, process: _Process, channel: str) -> bool:
-        if "!" in channel:
-            return process.inbox.is_full(channel)
+        if "!" in channel and not process.inbox.owns(channel):
+            return False
         node = process.node
         outbox = process.outbox
 
         def has_no_room() -> bool:
             in_progress = outbox.in_progress(Kind.DIRECT, channel)
+            if "!" in channel:
+                with suppress(Error):  # the write reports it
+                    process.inbox.catch_up()
+                return process.inbox.is_full(channel, len(in_progress))
             values = (channel, node.log_time(), json.dumps(in_progress))
             stored: int = node.rows(table.UNREAD, values)[0][0] if node.rows(TABLE.lookup) else 0
             return bool(stored + len(in_progress) >= self.get_capacity(channel))

@@ -235,6 +235,16 @@ async def test_a_full_channel_refuses_a_send_and_misses_a_group_send(monkeypatch
 
 
 @in_a_loop
+async def test_each_send_that_returns_reaches_a_busy_consumer_of_this_process() -> None:
+    layer = GroupLayer(capacity=20)
+    channel = await layer.new_channel()
+    with pytest.raises(ChannelFull):
+        for accepted in range(100):
+            await layer.send(channel, {"n": accepted})
+    assert await received(layer, channel) == list(range(accepted))
+
+
+@in_a_loop
 async def test_messages_and_memberships_expire_and_their_rows_go(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(outbox, "PRUNE_INTERVAL_SECONDS", 0)
     brief, layer = GroupLayer(expiry=0.05, group_expiry=0.05), GroupLayer()
