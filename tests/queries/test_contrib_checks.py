@@ -31,6 +31,12 @@ class Booking(models.Model):
     class Meta:
         constraints = [constraints.ExclusionConstraint(name="apart", expressions=[("period", "&&")])]
 """
+SERVICES = """
+DATABASES["cache"] = {"ENGINE": "django_raftsqlite", "OPTIONS": {"follows": "default"}}
+DATABASES["files"] = {"ENGINE": "django_raftsqlite", "OPTIONS": {"follows": "default", "port_offset": 200}}
+CACHES = {"default": {"BACKEND": "django_raftsqlite.cache.GroupCache"}}
+STORAGES = {"default": {"BACKEND": "django_raftsqlite.storage.GroupStorage"}}
+"""
 LATER = """
 class Migration(migrations.Migration):
     dependencies = [("shop", "0001_initial")]
@@ -59,6 +65,12 @@ def test_what_cannot_work_is_refused_by_name_and_is_only_a_warning_without_the_s
     found = messages(project)
     assert set(found) == {"W053"}
     assert all(name in found["W053"] for name in ("Post.tags (ArrayField)", "Booking.period", "Booking.apart"))
+
+
+def test_the_databases_of_the_cache_and_the_files_get_no_advice_about_the_sites_models(tmp_path: Path) -> None:
+    project = site(tmp_path, SUPPORTED)
+    project.use("on", SWITCH + SERVICES)
+    assert set(messages(project)) == {"W054"}
 
 
 def test_a_migration_that_would_fail_is_refused_before_any_is_applied(tmp_path: Path) -> None:

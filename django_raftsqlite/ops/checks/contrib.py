@@ -19,6 +19,7 @@ from django.db.migrations.recorder import MigrationRecorder
 from django.db.models import Field, Index
 
 from ...backend.configuration import Configuration
+from ...backend.configuration.purposes import holds_models
 from ...backend.configuration.setups import POSTGRESQL_OPTIONS
 from ...core.sqlite.determinism.stemmer import NO_STEMMER, stemmer_version
 from ..assessing import sources
@@ -51,7 +52,7 @@ def _classes(part: Any) -> Iterator[tuple[str, str]]:
 
 def _parts(alias: str) -> Iterator[tuple[Any, Any]]:
     """Yield each model of an alias with each of its fields, indexes and constraints."""
-    for model in apps.get_models():
+    for model in apps.get_models() if holds_models(alias) else ():
         meta = model._meta
         if meta.can_migrate(connections[alias]) and router.allow_migrate_model(alias, model):
             yield from ((model, part) for part in (*meta.local_fields, *meta.indexes, *meta.constraints))
