@@ -14,6 +14,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from importlib.metadata import version
 
 from django.apps import apps
 from django.core.management.base import CommandError
@@ -72,6 +73,11 @@ def run(context: Context) -> None:
         raise CommandError(
             'raft worker needs django-tasks-db: run `pip install django-tasks-db`, add "django_tasks_db" to '
             "INSTALLED_APPS, and set TASKS as in docs/jobs.md"
+        )
+    if tuple(map(int, (installed := version("django-tasks-db")).split(".")[:2])) < (0, 13):
+        raise CommandError(
+            f"raft worker needs django-tasks-db 0.13 or newer, not {installed}: run "
+            "`pip install --upgrade django-tasks-db`, and then `manage.py migrate`"
         )
     from django_tasks_db import DatabaseBackend  # noqa: PLC0415 - an extra, for this command alone
     from django_tasks_db.compat import task_backends  # noqa: PLC0415
