@@ -17,6 +17,7 @@ from django.http.response import HttpResponseBase
 from django.views.decorators.csrf import csrf_exempt
 
 from ..backend.configuration import configure
+from ..backend.configuration.engines import is_ours
 from .api import Api
 from .users import Users, UsersFault
 
@@ -37,7 +38,7 @@ def _api(database: str, users: str | Path | None) -> Api:
             ' [{"username": "eva", "password": "...", "perms": ["query"]}]'
         )
     settings_dict = connections.settings.get(database, {})
-    if settings_dict.get("ENGINE") != "django_raftsqlite":
+    if not is_ours(settings_dict.get("ENGINE", "")):
         raise ImproperlyConfigured(
             f'the HTTP API needs a database with the ENGINE "django_raftsqlite", not {database!r}'
         )

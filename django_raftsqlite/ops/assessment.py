@@ -16,7 +16,7 @@ from django.core import checks
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from ..backend.configuration import configure
-from ..backend.configuration.following import ENGINE
+from ..backend.configuration.engines import ENGINE, is_ours
 from ..backend.migrating.advice import OPTION
 from ..backend.migrating.trial import temporary_databases
 from ..backend.postgresql.collation.names import meaning_of
@@ -59,7 +59,7 @@ class Assessment:
     def __init__(self, more: Iterable[Path] = ()) -> None:
         database = connections.settings[DEFAULT_DB_ALIAS]
         options = database["OPTIONS"]
-        is_file = "sqlite" in database["ENGINE"]
+        is_file = is_ours(database["ENGINE"]) or "sqlite" in database["ENGINE"]
         self.postgresql: bool = not is_file or options.get("compatibility") == "postgresql"
         paths, self.left_out = sources.find_files([*sources.project_folders(), *more], (".py", *_SQL_SUFFIXES))
         self.files = [Path(each) for each in paths if not each.lower().endswith(_SQL_SUFFIXES)]

@@ -7,6 +7,7 @@ import io
 import json
 import re
 import sqlite3
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import closing
@@ -289,7 +290,11 @@ def test_the_examples_of_read_levels() -> None:
 
 
 @pytest.mark.usefixtures("database")
-def test_the_page_of_monitoring() -> None:
+def test_the_page_of_monitoring(monkeypatch: pytest.MonkeyPatch) -> None:
+    # A stand-in for django-prometheus, which does not install beside every supported Django.
+    counters = ModuleType("django_prometheus.db.common")
+    vars(counters)["DatabaseWrapperMixin"] = type("DatabaseWrapperMixin", (), {})
+    monkeypatch.setitem(sys.modules, counters.__name__, counters)
     urls: Any = ModuleType("urls")
     run("metrics.md", vars(urls))
     (job,) = yaml.safe_load(blocks("metrics.md", "yaml")[0])["scrape_configs"]

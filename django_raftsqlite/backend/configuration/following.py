@@ -23,12 +23,12 @@ from ...core.node.api import Named, NodeConfig
 from ...core.node.registry import hosted_status, open_node
 from ...core.node.status_types import NodeStatus
 from .archive import read_backup_key
+from .engines import ENGINE, is_ours
 from .environment import merge_environment
 from .given import Given
 from .members import LOCALHOST
 from .purposes import only_caches
 
-ENGINE = "django_raftsqlite"
 PORT_OFFSET = 100
 HIGHEST_PORT = 65535
 
@@ -99,7 +99,7 @@ def read_follows(given: Given, databases: Databases) -> str | None:
     firsts = [
         alias
         for alias, each in databases.items()
-        if alias != given.alias and each.get("ENGINE") == ENGINE and followed_by(alias, databases) is None
+        if alias != given.alias and is_ours(each.get("ENGINE", "")) and followed_by(alias, databases) is None
     ]
     if follows not in firsts:
         given.problem(
@@ -174,7 +174,7 @@ def _read_offset(given: Given, follows: str, databases: Databases) -> int:
 
 def _options(alias: str, databases: Databases | None) -> Mapping[str, Any]:
     settings_dict = (connections.settings if databases is None else databases).get(alias)
-    if settings_dict is None or settings_dict.get("ENGINE", ENGINE) != ENGINE:
+    if settings_dict is None or not is_ours(settings_dict.get("ENGINE", ENGINE)):
         return {}
     with suppress(ImproperlyConfigured):  # reported when that alias is used or checked
         merge_environment(alias, settings_dict)

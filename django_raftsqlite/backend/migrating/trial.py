@@ -23,8 +23,8 @@ from django.test.utils import override_settings
 from ...core.common.interruptions import raise_if_interruption
 from ...core.node.registry import close_node
 from ..configuration import TEST
+from ..configuration.engines import ENGINE, is_ours
 from ..configuration.environment import MERGED
-from ..configuration.following import ENGINE
 from ..configuration.setups import POSTGRESQL_OPTIONS
 from ..consistency import used_databases
 from .advice import OPTION, announcer, file_of
@@ -95,13 +95,15 @@ def _refuse(*_: Any) -> NoReturn:
 def _temporary(given: Mapping[str, Any], shared: Mapping[str, Any], path: Path) -> dict[str, Any]:
     """Return the settings of an alias's replacement. ``shared`` are its own, or those of the alias it mirrors."""
     options = {name: value for name, value in shared["OPTIONS"].items() if name in _KEPT_OPTIONS}
-    if shared["ENGINE"] == ENGINE:
+    engine = ENGINE
+    if is_ours(shared["ENGINE"]):
+        engine = shared["ENGINE"]
         options["compatibility"] = shared["OPTIONS"].get("compatibility")
     elif not shared["ENGINE"].endswith(("sqlite3", "spatialite")):
         options |= POSTGRESQL_OPTIONS
     server = dict.fromkeys(("HOST", "PORT", "USER", "PASSWORD"), "")
     # MERGED keeps the alias's environment variable from naming the real file again.
-    return {**given, **server, "ENGINE": ENGINE, "NAME": str(path), "OPTIONS": options, TEST: True, MERGED: True}
+    return {**given, **server, "ENGINE": engine, "NAME": str(path), "OPTIONS": options, TEST: True, MERGED: True}
 
 
 @contextmanager

@@ -9,7 +9,7 @@ from contextlib import suppress
 from enum import Enum
 from typing import Final, NamedTuple
 
-from ...backend.configuration.following import ENGINE
+from ...backend.configuration.engines import ENGINE
 from .sources import Source, last_name
 
 ANSWERS: Final = {"ENGINE": ENGINE, "vendor": "sqlite"}

@@ -12,7 +12,7 @@ from django.core import checks
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from ...backend.configuration import Configuration
-from ...backend.configuration.following import ENGINE
+from ...backend.configuration.engines import is_ours
 from ..assessing import comparisons, sources
 
 
@@ -26,7 +26,7 @@ def of_aliases(configurations: Mapping[str, Configuration]) -> Iterator[checks.C
 def left_behind(files: Mapping[str, Path | None], *, postgresql: bool) -> Iterator[checks.CheckMessage]:
     """Do as :func:`of_aliases`, given the aliases that move, with their files."""
     for alias, database in connections.settings.items():
-        if alias in files or database["ENGINE"] == ENGINE:
+        if alias in files or is_ours(database["ENGINE"]):
             continue
         mirrored = database["TEST"].get("MIRROR")
         own = _file(database)
