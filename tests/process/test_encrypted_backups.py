@@ -8,6 +8,7 @@ import re
 import shutil
 import subprocess
 import threading
+from pathlib import Path
 
 import pytest
 
@@ -235,7 +236,7 @@ def test_a_new_site_stores_nothing_plain_beside_its_encrypted_storage_and_the_ad
 def test_raft_init_turns_encryption_on_but_cannot_turn_it_off(tmp_path):
     def deployed(option):
         """Return the site with the archive that raft init gives its machine, whose /etc is the folder itself."""
-        with RunningStore(tmp_path / "laptop", storage, project) as laptop:
+        with RunningStore(tmp_path / "laptop", directory(Path("/mnt/backups")), project) as laptop:
             laptop.raft(f"init 127.0.0.1 --name shop --archive backups --dir {tmp_path}/machines {option}")
         text = (tmp_path / "machines/127.0.0.1/member.env").read_text().replace("/etc/shop", f"{tmp_path}/machines")
         archive = json.loads(re.search("RAFTSQLITE_DEFAULT='(.*)'", text)[1])["OPTIONS"]["archive"]

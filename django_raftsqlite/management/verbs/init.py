@@ -10,17 +10,20 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 from urllib.parse import urlsplit
 
 from django.apps import apps
 from django.conf import settings
-from django.core.files.storage import storages
+from django.contrib.staticfiles.storage import StaticFilesStorage
+from django.core.files.storage import FileSystemStorage, storages
 from django.core.management.base import CommandError
 from django.db import DEFAULT_DB_ALIAS
 from django.http.request import validate_host
 from django.urls import is_valid_path
+from django.utils.module_loading import import_string
 
+from ...backend.configuration.engines import is_ours
 from ...backend.configuration.following import with_followers
 from ...backend.configuration.setups import with_setups
 from ...backend.nodes import aliases
@@ -204,6 +207,7 @@ def _project(plan: Plan) -> Project:
         alias: os.path.normpath(Path("/srv", plan.name, _within_project(path) or path))
         for alias, path in folders.items()
     }
+    _refuse_temporary(on_machines)
     return Project(
         settings_module=_settings_module(),
         application=f"{module}:{attribute}",
@@ -230,10 +234,8 @@ def _followers() -> tuple[str, ...]:
 def _local_data(folders: dict[str, str]) -> tuple[str, ...]:
     """Return the paths of uploads and databases that lie within the project, given the storages' ``folders``."""
     uploads = [path for alias, path in folders.items() if alias != "staticfiles"]
-    names = [
-        settings.MEDIA_ROOT,
-        *(each.get("NAME") for each in settings.DATABASES.values() if "sqlite" in each["ENGINE"]),
-    ]
+    in_files = [each for each in settings.DATABASES.values() if is_ours(each["ENGINE"]) or "sqlite" in each["ENGINE"]]
+    names = [settings.MEDIA_ROOT, *(each.get("NAME") for each in in_files)]
     local = [_within_project(path) for path in (*uploads, *names) if path and str(path).isprintable()]
     return tuple(dict.fromkeys(str(path) for path in local if path is not None and path.parts))
 
@@ -241,13 +243,30 @@ def _local_data(folders: dict[str, str]) -> tuple[str, ...]:
 def _storage_folders() -> Iterator[tuple[str, str]]:
     """Yield the alias and the folder of each local storage."""
     for alias, storage in settings.STORAGES.items():
-        location = storage.get("OPTIONS", {}).get("location") or settings.MEDIA_ROOT
-        if location and storage["BACKEND"].endswith(".FileSystemStorage"):
+        if _is_local(storage["BACKEND"]) and (location := cast("FileSystemStorage", storages[alias]).base_location):
             if not str(location).isprintable():
                 raise CommandError(
                     f'the directory of STORAGES["{alias}"], {str(location)!r}, has a control character'
                 )
             yield alias, str(location)
+
+
+def _is_local(backend: str) -> bool:
+    """Return whether a storage writes to a folder while the site runs, unlike that of the static files."""
+    if backend.startswith("storages."):  # django-storages, whose clients only the machines may have
+        return False
+    found = import_string(backend)
+    return issubclass(found, FileSystemStorage) and not issubclass(found, StaticFilesStorage)
+
+
+def _refuse_temporary(folders: dict[str, str]) -> None:
+    """Raise CommandError for a storage that the service would lose, because its unit has PrivateTmp."""
+    for alias, folder in folders.items():
+        if any(map(Path(folder).is_relative_to, ("/tmp", "/var/tmp"))):  # noqa: S108 - they are refused
+            raise CommandError(
+                f'STORAGES["{alias}"] is in {folder}, and systemd deletes the service\'s /tmp and /var/tmp '
+                'whenever it stops. Set its OPTIONS["location"] to a lasting directory, such as one below /srv.'
+            )
 
 
 def _within_project(name: str | Path) -> Path | None:

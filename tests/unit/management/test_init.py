@@ -10,11 +10,13 @@ import re
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 from django.conf import settings
+from django.core.files.storage import FileSystemStorage
 from django.core.management import call_command
 from django.core.management.base import CommandError
 from django.test import override_settings
@@ -34,6 +36,14 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "shop.settings")
     monkeypatch.delenv("RAFTSQLITE_DEFAULT", raising=False)
     return tmp_path / "machines"
+
+
+@pytest.fixture(autouse=True)
+def lasting_backups() -> Iterator[None]:
+    """The other tests keep their backups in a temporary folder, which raft init refuses."""
+    storage = {**settings.STORAGES["backups"], "OPTIONS": {"location": "/mnt/backups"}}
+    with override_settings(STORAGES={**settings.STORAGES, "backups": storage}):
+        yield
 
 
 def init(*words: str) -> str:
@@ -265,6 +275,29 @@ def test_systemd_accepts_the_unit_whatever_the_folder_of_a_storage_is_called(fol
     )
     assert [line for line in done.stderr.splitlines() if "shop" in line] == []
     assert done.returncode == 0
+
+
+class Shelf(FileSystemStorage):
+    def __init__(self) -> None:
+        super().__init__(location="/mnt/shelf")
+
+
+def test_the_service_may_write_to_the_folder_of_a_storages_subclass(folder: Path) -> None:
+    with override_settings(STORAGES={**settings.STORAGES, "backups": {"BACKEND": f"{__name__}.Shelf"}}):
+        init("10.0.0.1", "--archive", "backups")
+    assert "-/mnt/shelf" in (folder / "shop.service").read_text()
+    assert json.loads((folder / "10.0.0.1/machine.json").read_text())["archive"] == "/mnt/shelf"
+
+
+@pytest.mark.usefixtures("folder")
+@pytest.mark.parametrize("location", ["/tmp/pears", "/var/tmp/pears", "/srv/../tmp"])
+def test_a_storage_that_the_service_would_lose_at_its_stop_is_refused(location: str) -> None:
+    storage = {"BACKEND": "django.core.files.storage.FileSystemStorage", "OPTIONS": {"location": location}}
+    with (
+        override_settings(STORAGES={**settings.STORAGES, "default": storage}),
+        pytest.raises(CommandError, match=r'STORAGES\["default"\] is in .* systemd deletes'),
+    ):
+        init("10.0.0.1")
 
 
 def test_a_new_site_gets_a_backup_key_that_is_never_replaced(folder: Path) -> None:
