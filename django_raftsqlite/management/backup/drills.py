@@ -5,22 +5,24 @@ from __future__ import annotations
 import io
 import shutil
 import time
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 
 from django.core.management.base import CommandError
 from django.db import Error
 
 from ...core.common import files, wording
-from ...core.node.log.archive_watch import drill_note
+from ...core.node.log.archive_watch import drill_note, read_drills
+from ...core.node.registry import hosted_status
 from ...locks import lock
 from ...ops.backups.drill import Drill, Passed
 from ...ops.backups.keeping import STAMP, find_backups
-from ...ops.backups.places import Place
+from ...ops.backups.places import Place, PlaceError
 from ...ops.backups.taking import hosted_edits
 from ..context import Context
 from .backups import backup_errors, owner_for, progress_for
 from .nightly import LOCK_WAIT_SECONDS, archived_aliases
-from .scope import archive_beside, key_for, source
+from .scope import archive_beside, key_for, names_place, source
 
 MAX_AGE = timedelta(days=2)
 LOCK = "weekly drill"
@@ -42,11 +44,31 @@ def drill(context: Context, max_age: timedelta) -> None:
     except Exception:
         _note(context, "failed")
         raise
-    _note(context, "passed")
+    if _would_hide_failure(context):
+        context.inform("raft status goes on reporting the failed drill, until one passes on the archive's storage.")
+    else:
+        _note(context, "passed")
     what = passed.backup.file
     if passed.reached is not None:
         what += f" and the archive up to log index {passed.reached.index}"
     context.inform(f"The drill passed: {what} took {wording.seconds(passed.seconds)} to fetch, restore and check.")
+
+
+def _would_hide_failure(context: Context) -> bool:
+    """Return whether the last drill has failed, and this one has not tried the archive's storage."""
+    config = context.config
+    if config.archive is None or not names_place(context):
+        return False
+    told = [read_drills(config.folder)]
+    with suppress(Error):
+        if (status := hosted_status(config)) and status["archive"]:
+            told.append(status["archive"].get("drills", {}))
+    if max(each.get("failed", 0.0) for each in told) <= max(each.get("passed", 0.0) for each in told):
+        return False
+    with suppress(PlaceError):
+        storage = config.archive.open()
+        return str(storage) != str(source(context)[0]) and bool(find_backups(storage))
+    return True
 
 
 @backup_errors()

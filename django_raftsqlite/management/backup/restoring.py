@@ -7,7 +7,6 @@ from contextlib import ExitStack, closing, suppress
 from functools import partial
 from typing import NamedTuple
 
-import apsw
 from django.core.management.base import CommandError
 from django.db import DatabaseError
 
@@ -16,6 +15,7 @@ from ...core.node.log.archive_keys import require_plain
 from ...core.node.registry import open_node
 from ...core.sqlite.determinism.connections import open_for_inspection
 from ...core.sqlite.replay.restoring import keep_counters, read_counters
+from ...ops.backups.counters import Counters
 from ...ops.backups.manifest import Manifest
 from ...ops.backups.ownership import record_source
 from ...ops.backups.planner import NEWEST, Target
@@ -187,21 +187,21 @@ def continue_ids(states: States, state: State, ready: Ready) -> None:
     with closing(open_for_inspection(ready.path)) as file, closing(open_for_inspection(ready.config.name)) as live:
         restored = read_counters(file)
         highest = read_counters(live)
-
-    def note(connection: apsw.Connection) -> None:
-        highest.update(
-            {name: last for name, last in read_counters(connection).items() if last > highest.get(name, 0)}
-        )
-
+    counters = Counters(highest)
     # The cluster forgets a counter with its table, and in a flush, a load or a recovery. The archive does not.
     is_own = states.is_own(state.base)
     is_known = is_own and all(highest.get(name, 0) >= last for name, last in restored.items())
     until = state.moment
     if restored and not (is_known and state.base.lineage == status["lineage"]):
         with suppress(CommandError, RestoreFailed), restore_errors():
-            until = states.replay_rest(state, ready.path.parent, note)
+            until = states.replay_rest(state, ready.path.parent, counters.observe)
             is_known = is_own
-    keep_counters(ready.path, highest)
+    keep_counters(ready.path, counters.highest())
+    if renamed := [name for name in highest if name not in restored and name in counters.former_names]:
+        cluster.warn(
+            f"Warning: these tables of {cluster.alias} had other names then, so the ids that they give out until the "
+            f"restore has ended may be given out again: {', '.join(renamed)}."
+        )
     if restored and not is_known:
         cluster.warn(
             f"Warning: the ids that {cluster.alias} gave out after {written(until)} are not all known, and may be "

@@ -17,7 +17,7 @@ from django.db import DEFAULT_DB_ALIAS
 from ...core.common.encryption import UnusableKey
 from ...core.common.properties import cached_property
 from ...core.common.wording import seconds
-from ...core.node.log.archive_segments import ROOT
+from ...core.node.log.archive_segments import ROOT, archives_in
 from ...core.node.registry import hosted_status, open_node
 from ...core.node.status_types import NodeStatus
 from ...ops.backups.archived_log import End, upload_seconds
@@ -39,7 +39,7 @@ from ...ops.backups.planner import NEWEST, Target, UnreachableTarget
 from ...ops.backups.point_in_time import Kept, replay
 from ...ops.backups.restoring import TIMEOUT_SECONDS, fetch_backup
 from ...ops.backups.taking import edits_in
-from ...ops.backups.times import time_of, written
+from ...ops.backups.times import clock_of, time_of, written
 from ..context import Context
 from .backups import owner_for, progress_for
 from .scope import archive_beside, key_for, source
@@ -209,6 +209,22 @@ class States:
                 f"The archive of {self.cluster.alias} has {end.last - state.index} later log entries, which this "
                 f"state lacks: {way}."
             )
+        elif kept.current is None:
+            self._tell_of_unclaimed(kept, state)
+
+    def _tell_of_unclaimed(self, kept: Kept, state: State) -> None:
+        """Warn of each archive that no backup names, and that may continue the last state of another."""
+        known = {self.owner.archive, *kept.left, *(each.archive for each in self.manifests)}
+        for archive in sorted({each.hex() for each in archives_in(kept.archive)} - known):
+            with suppress(UnusableKey, PlaceError):  # another site's files stop no restore
+                end = kept.tail(archive).end()
+                if end.last > state.index and end.clock > clock_of(state.moment):
+                    self.cluster.warn(
+                        f"Warning: {ROOT}/{archive} in {kept.archive} has writes until "
+                        f"{written(time_of(end.clock))}, but no backup there leads to them. If {self.cluster.alias} "
+                        "was recovered or edited after this state, they are its own: restore a later backup from "
+                        "elsewhere, if you have one."
+                    )
 
     def replay_rest(self, state: State, path: Path, observe: Callable[[apsw.Connection], object]) -> datetime:
         """Let ``observe`` read each archived state after ``state``, and return the last one's time.

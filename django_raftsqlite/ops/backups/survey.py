@@ -11,7 +11,7 @@ from ...core.node.status_types import BackupStatus
 from .catalogue import Catalogue, read_catalogue
 from .keeping import doubtful_files, is_named_by
 from .missing_keys import find_locked, problems_of
-from .ownership import Owner, owner_of
+from .ownership import Owner, OwnerDescription, owner_of
 from .places import OpenStorage, Place
 from .planner import NEWEST, History, UnreachableTarget, plan, restorable
 
@@ -21,8 +21,9 @@ def survey_archive(config: NodeConfig, last: BackupStatus | None, edits: Sequenc
     assert config.archive is not None and isinstance(config.archive.open, OpenStorage)
     place = config.archive.open()
     owner = owner_of(config, config.archive.open.alias)
-    expects_backup = last is not None and last["place"] == str(place)
     catalogue = read_catalogue(place, place)
+    has_own = any(each.archive and owner.whose(each) is OwnerDescription.OWN for each in catalogue.manifests)
+    expects_backup = has_own or (last is not None and last["place"] == str(place))
     return survey(catalogue, place, owner, config.backup_key, expects_backup=expects_backup, edits=edits)
 
 

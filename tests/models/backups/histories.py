@@ -48,6 +48,8 @@ STEPS = {
     "edit_after_a_kill": 1,
     "rebuild": 1,
     "prune_on_a_copy": 1,
+    "restore_past_a_rename": 1,
+    "rebuild_after_an_edit": 1,
 }
 
 
@@ -340,6 +342,36 @@ class World:
             self.go_on_beside(site, new)
         new.stop()
 
+    def rebuild_after_an_edit(self, site: Site) -> None:
+        """Lose the site before its new archive has a backup."""
+        if len(self.sites) > 1 or self.guests or not self.is_untroubled(site):
+            return
+        self.edit_by_hand(site)
+        site.note_moment()
+        self.tick(site)
+        self.write(site)
+        site.note_moment()
+        new = Site("new", self.new_path(), self.bucket, self.key)
+        self.guests.append(new)
+        answer = self.raft(new, "restore")
+        new.stop()
+        require(not answer.worked or site.archive in answer.text, "a rebuild names the writes it lacks", answer.text)
+
+    def restore_past_a_rename(self, site: Site) -> None:
+        if not self.is_untroubled(site):
+            return
+        table = f"ids{next(self.numbers)}"
+        site.execute(f"CREATE TABLE {table} (id INTEGER PRIMARY KEY AUTOINCREMENT)")
+        site.execute(f"INSERT INTO {table} DEFAULT VALUES")
+        moment = site.note_moment()
+        site.execute(f"ALTER TABLE {table} RENAME TO renamed_{table}")
+        site.execute(f"INSERT INTO renamed_{table} DEFAULT VALUES")
+        site.note_moment()
+        answer = self.raft(site, "restore", "--yes", "--to-index", moment.index)
+        if answer.worked and "are not all known" not in answer.text:
+            site.execute(f"INSERT INTO {table} DEFAULT VALUES")
+            require(site.live_rows(f"SELECT id FROM {table}") == (1, 3), "no id is given out twice", answer.text)
+
     def go_on_beside(self, site: Site, new: Site) -> None:
         """The replaced site still runs. Its later states are not the new site's."""
         new.rows = new.live_rows()
@@ -377,6 +409,9 @@ class World:
     def has_backup(self, site: Site) -> bool:
         """Return whether an index means one of the current archive, which is so once that has the newest backup."""
         return site.backups[-1].moment.archive == site.archive and self.has_listed_backup(site)
+
+    def is_untroubled(self, site: Site) -> bool:
+        return not (self.bucket.bad or site.had_wrong_clock or site.edits) and self.has_backup(site)
 
     def has_listed_backup(self, site: Site) -> bool:
         own = [each.path for each in site.kept_backups() if each.moment.archive == site.archive]

@@ -149,11 +149,11 @@ class Site:
         statement = Statement(sql, parameters, CLOCK.now * 1000, 1)
         open_node(self.config).submit(statement, {}, solo=False, timeout=DEADLINE_SECONDS)
 
-    def live_rows(self) -> Rows:
+    def live_rows(self, query: str = ROWS) -> Rows:
         readers = open_node(self.config).readers
         reader = readers.acquire()
         try:
-            return tuple(x for (x,) in reader.execute(ROWS))
+            return tuple(x for (x,) in reader.execute(query))
         finally:
             readers.release(reader)
 

@@ -19,7 +19,10 @@ from django.core.management.base import CommandError
 
 from django_raftsqlite.core.node.api import ArchiveConfig, NodeConfig
 from django_raftsqlite.core.node.log.archive_segments import encode_segment
+from django_raftsqlite.core.node.log.archive_watch import read_drills
 from django_raftsqlite.core.node.registry import close_node, open_node
+from django_raftsqlite.core.node.telemetry.measures import read_last_backup
+from django_raftsqlite.dbapi import connect
 from django_raftsqlite.management.commands import raft
 from django_raftsqlite.management.verbs import backup
 from django_raftsqlite.ops.backups import archived_log
@@ -31,6 +34,7 @@ from django_raftsqlite.ops.backups.manifest import Manifest
 from django_raftsqlite.ops.backups.ownership import Owner
 from django_raftsqlite.ops.backups.places import Folder, PlaceError
 from django_raftsqlite.ops.backups.pruning import Pruning
+from django_raftsqlite.ops.backups.survey import survey_archive
 from django_raftsqlite.ops.backups.taking import take_backup
 from django_raftsqlite.ops.verdict import findings_of
 from django_raftsqlite.signals import backup_finished
@@ -573,3 +577,73 @@ def test_the_status_says_what_can_be_restored_and_notices_an_emptied_storage(sto
     assert open_node(shop.config).status()["archive"]["restorable"] == []
     shop.raft("backup")
     eventually(lambda: promises_the_present() and not findings(shop), "all is well again")
+
+
+def test_a_backup_elsewhere_does_not_hide_that_the_storage_leads_nowhere(stored_shop: Shop, tmp_path: Path) -> None:
+    shop = stored_shop
+    shop.begin_another_archive()
+    shop.raft("backup", tmp_path)
+    last = read_last_backup(shop.config.folder)
+    assert "leads to the newest writes" in " ".join(survey_archive(shop.config, last, ()).faults)
+    shop.raft("backup")
+    assert not survey_archive(shop.config, last, ()).faults
+
+
+def test_a_drill_elsewhere_does_not_hide_a_failed_one(stored_shop: Shop, kept: Path, tmp_path: Path) -> None:
+    shop = stored_shop
+    (elsewhere := tmp_path / "elsewhere").mkdir()
+    shop.raft("backup", elsewhere)
+    (stored,) = kept.rglob("*.sqlite3")
+    content = stored.read_bytes()
+    stored.write_bytes(b"damaged")
+    with pytest.raises(CommandError, match="is damaged"):
+        shop.raft("drill")
+    assert "goes on reporting the failed drill" in shop.raft("drill", elsewhere)
+    assert read_drills(shop.config.folder).keys() == {"failed"}
+    stored.write_bytes(content)
+    shop.raft("drill", "--storage", "backups")
+    assert read_drills(shop.config.folder).keys() == {"failed", "passed"}
+    assert "goes on reporting" not in shop.raft("drill", elsewhere)
+
+
+def test_a_rebuild_warns_of_later_writes_that_no_backup_leads_to(new_shop: NewShop) -> None:
+    shop = new_shop()
+    shop.add("a")
+    shop.raft("backup")
+    shop.add("b")
+    assert "no backup there leads to them" not in new_shop("early").raft("restore")
+    shop.begin_another_archive()
+    shop.add("c")
+    late = new_shop("late")
+    archive = open_node(shop.config).status()["archive"]["name"]
+    assert f"Warning: log/{archive}" in late.raft("restore")
+    assert late.rows() == "ab"
+
+
+RENAME = "ALTER TABLE bill RENAME TO invoice"
+REBUILD = (
+    "CREATE TABLE draft (id INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO draft SELECT * FROM bill; "
+    "DROP TABLE bill; ALTER TABLE draft RENAME TO invoice"
+)
+
+
+@pytest.mark.parametrize("migration", [RENAME, REBUILD])
+@pytest.mark.parametrize("migrates_again", [False, True])
+def test_a_table_that_was_renamed_since_gives_out_no_id_twice(
+    new_shop: NewShop, migration: str, migrates_again: bool
+) -> None:
+    shop = new_shop()
+    node = open_node(shop.config)
+    write(node, "CREATE TABLE bill (id INTEGER PRIMARY KEY AUTOINCREMENT)")
+    write(node, "INSERT INTO bill DEFAULT VALUES")
+    shop.raft("backup")
+    with closing(connect(shop.config)) as connection:
+        for sql in ("BEGIN IMMEDIATE", *migration.split("; "), "COMMIT"):
+            connection.cursor().execute(sql)
+    write(node, "INSERT INTO invoice VALUES (NULL), (NULL), (NULL)")
+    assert "had other names then" in shop.raft("restore", "--yes")
+    if migrates_again:
+        write(node, RENAME)
+    table = "invoice" if migrates_again else "bill"
+    write(node, f"INSERT INTO {table} DEFAULT VALUES")
+    assert read(node, f"SELECT id FROM {table}") == [(1,), (5,)]
