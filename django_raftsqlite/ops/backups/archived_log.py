@@ -14,6 +14,7 @@ from ...core.common.clock import monotonic
 from ...core.common.encryption import MAGIC, NO_KEY, KeyFile, UnusableKey
 from ...core.common.waiting import wait_until
 from ...core.node.api import ArchiveConfig
+from ...core.node.log.archive_reader import MOST_UNREADABLE
 from ...core.node.log.archive_segments import BadSegment, LogEntry, decode_digests, decode_segment, newest_first
 from ...core.sqlite.entry import ItemKind, decode_entry
 from ...core.sqlite.replay.aborts import Abort, decode_abort
@@ -27,8 +28,6 @@ logger = logging.getLogger("django_raftsqlite.backups")
 UPLOAD_SECONDS = 2.0
 """Seconds that an upload may take, on top of the archive's two intervals."""
 POLL_SECONDS = 0.5
-MOST_UNREADABLE = 16
-"""After so many segments in a row that cannot be read, the storage counts as down."""
 
 _BEGINNINGS = frozenset({ItemKind.BEGIN_ARCHIVE, ItemKind.LINEAGE})
 _WRITES = frozenset({ItemKind.TRANSACTION, ItemKind.PARTED_TRANSACTION, ItemKind.SEEN, ItemKind.RESTORE})

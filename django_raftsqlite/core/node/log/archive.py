@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext, suppress
 from functools import cache
-from itertools import dropwhile, takewhile, tee
+from itertools import chain, dropwhile, takewhile, tee
 from math import inf
 from typing import Any
 
@@ -29,12 +29,12 @@ from ..telemetry.measures import LastBackup, newest
 from ..threads import Latch, Stopped, Worker
 from .archive_fetch import EntryFetcher
 from .archive_keys import NOTE, mark_key, require_plain
+from .archive_reader import MOST_UNREADABLE, ArchiveReader, UnreadableSegment
 from .archive_segments import (
     LARGEST,
     BadSegment,
     LogEntry,
     SegmentName,
-    decode_segment,
     encode_segment,
     folder_of,
     newest_first,
@@ -91,6 +91,8 @@ class Archiver(NodePart):
     With a ``key``, segments are encrypted, and keep the names of their plain form. A leader that lacks the key of the
     newest segment neither deletes that segment nor uploads another, unless encryption was turned off.
 
+    A segment that the storage keeps refusing stays, and its entries are uploaded again, as far as a log has them.
+
     Loop thread. All calls to the storage run on a worker thread.
     """
 
@@ -116,6 +118,7 @@ class Archiver(NodePart):
         self._entry_fetcher = missing
         self._worker = Worker(f"raftsqlite-archive {name}", driver)
         self._opened = cache(config.open)
+        self._reader = ArchiveReader(self._opened, key)
         self._term: int | None = None  # the term in which this leader found out where to continue
         self._led: tuple[int, int] | None = None  # the term, and the commit index when this node began to lead
         self._busy_since: float | None = None
@@ -128,7 +131,7 @@ class Archiver(NodePart):
         self._sure = False
         self._given_up: int | None = None
         self._parted: tuple[bytes, int] | None = None  # an archive with foreign entries, and the last common index
-        self._doubted = b""  # an archive in which foreign entries were seen only once so far
+        self._doubted: tuple[bytes, int] | None = None  # the same, while they were seen only once
         self._known: set[SegmentName] = set()  # segments that were recently compared or written; worker thread only
         self._stored: SegmentName | None = None  # the newest segment that was seen in the storage; worker thread only
         self._inspections = 0
@@ -293,7 +296,7 @@ class Archiver(NodePart):
         self._failures = 0
         self._sure = False
         self._parted = None
-        self._doubted = b""
+        self._doubted = None
         self._written = None
         self._entry_fetcher.drop()
         report = self._member_reports.of_leader().get("archive")
@@ -316,21 +319,24 @@ class Archiver(NodePart):
         term = view.term
         committed = view.commit_index
         needed = max(archive.begun, self._backed_up() + 1)
+        doubted = self._doubted_after(archive)
 
         def look() -> tuple[int, int | None, int | None]:
             self._require_mounted(self._opened())
             if not self._key:
                 require_plain(self._opened(), remembered=(self._folder / NOTE).exists())
             # Use one listing for all steps, so that they agree even if another leader adds segments meanwhile.
-            listed, rest = tee(newest_first(self._opened(), archive.name))
+            listed, passed, rest = tee(newest_first(self._opened(), archive.name), 3)
             end = self._stored = self._newest(archive, listed)
+            unread = self._reader.refused(archive.name, takewhile(lambda name: name != end, passed))
             if end is None:
                 self._known = set()
-                return archive.begun - 1, None, None
+                return archive.begun - 1, self._compare(archive, unread, committed), None
             compared, known, searched = tee(dropwhile(lambda name: name != end, rest), 3)
+            since = end.first if doubted is None else min(end.first, doubted + 1)
             parted = None
             with nullcontext() if self._key else suppress(UnusableKey):  # encryption was turned off
-                parted = self._compare(archive, compared, committed, since=end.first)
+                parted = self._compare(archive, chain(unread, compared), committed, since=since)
             self._known = set(takewhile(lambda name: name.folder == end.folder, known))
             return max(end.last, archive.begun - 1), parted, _last_gap(searched, needed)
 
@@ -339,7 +345,7 @@ class Archiver(NodePart):
             if parted is not None:
                 self._part(archive, parted, view)
                 return
-            self._doubted = b""
+            self._doubted = None
             self._given_up = None
             self._inspections += 1
             self._term = term
@@ -354,9 +360,14 @@ class Archiver(NodePart):
 
     def _newest(self, archive: Archive, names: Iterable[SegmentName]) -> SegmentName | None:
         """Return the first intact segment in ``names``. Delete half-written ones that the log can replace."""
+        unreadable = 0
         for name in names:
             try:
-                self._read(archive, name)
+                self._reader.entries(archive.name, name)
+            except UnreadableSegment:
+                if (unreadable := unreadable + 1) > MOST_UNREADABLE:
+                    raise
+                continue
             except BadSegment as error:
                 logger.warning("the archive's segment %s cannot be used: %s", name, error)
                 if name.first > self._first:  # the storage may only have given a wrong answer
@@ -372,13 +383,6 @@ class Archiver(NodePart):
             return name
         return None
 
-    def _read(self, archive: Archive, name: SegmentName) -> list[LogEntry]:
-        return decode_segment(name, archive.name, self._fetch(name.path(archive.name)))
-
-    def _fetch(self, path: str) -> bytes:
-        with self._opened().open(path) as file:
-            return self._key.decrypted(file.read(), path)
-
     def _compare(
         self, archive: Archive, names: Iterable[SegmentName], committed: int, *, since: int = 0
     ) -> int | None:
@@ -393,14 +397,27 @@ class Archiver(NodePart):
             if parted is None and name.last < since:
                 break
             with suppress(BadSegment):
-                theirs = self._read(archive, name)
-                ours = {entry[0]: entry for entry in self._own(name.first, name.last)}
-                differing = [each[0] for each in theirs if each[0] > committed or _differ(each, ours.get(each[0]))]
+                differing = self._differing(archive, name, committed, has_parted=parted is not None)
                 if differing:
                     parted = min(differing) - 1 if parted is None else min(*differing, parted + 1) - 1
                 elif parted is not None and name.last <= parted:
                     break
         return parted
+
+    def _differing(self, archive: Archive, name: SegmentName, committed: int, *, has_parted: bool) -> list[int]:
+        """Return the indexes at which a segment is not this node's log. Raises BadSegment. Worker thread.
+
+        A segment that cannot be read counts as another database's if its name shows that, or if a later one is.
+        """
+        try:
+            theirs = self._reader.entries(archive.name, name)
+        except UnreadableSegment:
+            if not has_parted and name.last <= committed:
+                return []
+            checked = [entry[0] for entry in self._own(name.first, min(name.last, committed))]
+            return [*checked, *range(max(name.first, committed + 1), name.last + 1)]
+        ours = {entry[0]: entry for entry in self._own(name.first, name.last)}
+        return [each[0] for each in theirs if each[0] > committed or _differ(each, ours.get(each[0]))]
 
     def _own(self, first: int, last: int) -> Sequence[LogEntry]:
         """Return the entries from ``first`` to ``last`` that this node's log still has. Worker thread."""
@@ -422,8 +439,8 @@ class Archiver(NodePart):
         The unknown entries may instead come from this cluster's next leader, of which this node has not heard yet. So
         the first call only schedules a second inspection, and the second call decides to switch.
         """
-        if self._doubted != archive.name:
-            self._doubted = archive.name
+        if self._doubted_after(archive) is None:
+            self._doubted = archive.name, last
             self._term = None
             self._due = monotonic() + max(self._config.interval, 2 * view.election_timeout)
             return
@@ -435,6 +452,10 @@ class Archiver(NodePart):
             "storage"
         )
         logger.error("%s", self.problem)
+
+    def _doubted_after(self, archive: Archive) -> int | None:
+        """Return the index after which an archive has seemed to hold another database's entries, if it has."""
+        return self._doubted[1] if self._doubted is not None and self._doubted[0] == archive.name else None
 
     # Shipping ---------------------------------------------------------------------------------------------
 
@@ -524,9 +545,9 @@ class Archiver(NodePart):
     ) -> SegmentName | int | None:
         """Upload a segment, read the segment back to verify the upload, and return its name.
 
-        A partial file of the same name is replaced. If another database has written to the archive, nothing is
-        uploaded, and the result is the last index at which the archive matches this node's log. If the segment before
-        it has gone, the result is None, and the archive's end must be found again.
+        A partial or unreadable file of the same name is replaced. If another database has written to the archive,
+        nothing is uploaded, and the result is the last index at which the archive matches this node's log. If the
+        segment before it has gone, the result is None, and the archive's end must be found again.
         """
         store = self._opened()
         path = name.path(archive.name)
@@ -541,12 +562,12 @@ class Archiver(NodePart):
             parted = self._compare(archive, ordered, committed)
             if parted is not None:
                 return parted
-        self._known = {*there, name}
-        if name not in there or self._fetch(path) != data:
+        self._known = {*there, name} - {*self._reader.refused(archive.name, new)}  # compared once they can be read
+        if name not in there or not self._reader.holds(path, data):
             if name in there:
                 store.delete(path)
             store.write(path, io.BytesIO(key.encrypted(data)), lambda _: None)
-            if self._fetch(path) != data:
+            if self._reader.fetch(path) != data:
                 raise BadSegment(f"{path} is not what was written")
         self._stored = name
         return name

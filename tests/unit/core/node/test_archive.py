@@ -60,6 +60,7 @@ class MemoryStore:
         self.fail = 0
         self.cut = False
         self.most_listed = 0
+        self.unreadable: set[str] = set()
 
     def _may_fail(self) -> None:
         if self.fail:
@@ -83,6 +84,8 @@ class MemoryStore:
 
     def open(self, name: str) -> IO[bytes]:
         self._may_fail()
+        if name in self.unreadable:
+            raise PermissionError("403 Forbidden")
         return io.BytesIO(self.files[name])
 
     def write(self, name: str, source: IO[bytes], on_progress: Callable[[int], object]) -> None:
@@ -96,6 +99,7 @@ class MemoryStore:
     def delete(self, name: str) -> None:
         self._may_fail()
         self.files.pop(name, None)
+        self.unreadable.discard(name)
 
     def segments(self) -> list[SegmentName]:
         found = [parse_name(name.rpartition("/")[2]) for name in self.files]
@@ -457,6 +461,86 @@ def test_a_segment_that_seems_damaged_stays_unless_the_log_can_replace_it(
         Member(store, member.log).tick()
     Member(store, member.log).tick(times=2)
     assert covers(store, 30)
+
+
+def keep_trying(member: Member, clock: Clock, times: int = 8) -> None:
+    for _ in range(times):
+        clock.now += 61
+        member.tick(times=2)
+
+
+def ranges(store: MemoryStore) -> list[tuple[int, int]]:
+    return [name[:2] for name in store.segments()]
+
+
+def ship_tens(member: Member, clock: Clock, times: int) -> None:
+    for _ in range(times):
+        member.log.add(10)
+        keep_trying(member, clock, 1)
+
+
+@pytest.mark.parametrize(("first", "again", "gap"), [(1, (11, 25), None), (15, (16, 25), 16)])
+def test_an_unreadable_newest_segment_stays_and_stops_no_upload(
+    member: Member, store: MemoryStore, clock: Clock, first: int, again: tuple[int, int], gap: int | None
+) -> None:
+    ship_tens(member, clock, 2)
+    store.unreadable.add(store.segments()[-1].path(NAME))
+    member.log.first = first
+    member.log.add(5)
+    other = Member(store, member.log)
+    keep_trying(other, clock)
+    assert ranges(store) == [(2, 10), (11, 20), again]
+    assert (other.archiver.problem, other.archiver.gap, other.left) == (None, gap, [])
+
+
+def test_a_read_that_fails_once_uploads_nothing_twice(member: Member, store: MemoryStore, clock: Clock) -> None:
+    ship_tens(member, clock, 2)
+    store.unreadable.update(store.files)
+    other = Member(store, member.log)
+    keep_trying(other, clock, 1)
+    store.unreadable.clear()
+    ship_tens(other, clock, 1)
+    assert covers(store, 30)
+
+
+def test_a_storage_that_gives_out_nothing_counts_as_down(member: Member, store: MemoryStore, clock: Clock) -> None:
+    ship_tens(member, clock, 20)
+    store.unreadable.update(store.files)
+    member.log.first = 195
+    other = Member(store, member.log)
+    keep_trying(other, clock, 30)
+    assert "403 Forbidden" in str(other.archiver.problem)
+    store.unreadable.clear()
+    ship_tens(other, clock, 1)
+    assert covers(store, 210)
+    assert other.archiver.gap is None
+
+
+def test_an_upload_that_cannot_be_read_back_is_replaced(member: Member, store: MemoryStore, clock: Clock) -> None:
+    member.log.add(10)
+    store.unreadable.add(encode_segment(NAME, member.log.entries(BEGUN, 10, LARGEST))[0].path(NAME))
+    member.tick(times=2)
+    assert "403 Forbidden" in str(member.archiver.problem)
+    keep_trying(member, clock)
+    assert (member.archiver.archived, member.archiver.problem, store.unreadable) == (10, None, set())
+
+
+@pytest.mark.parametrize("own", [5, 15])
+def test_an_unreadable_segment_of_a_copy_is_noticed_by_its_name_or_once_it_can_be_read(
+    member: Member, store: MemoryStore, clock: Clock, own: int
+) -> None:
+    ship_tens(member, clock, 1)
+    ship_tens(Member(store, member.log.copy()), clock, 1)
+    store.unreadable.add(store.segments()[-1].path(NAME))
+    member.log.add(own)
+    keep_trying(member, clock)
+    if own > 10:
+        ship_tens(member, clock, 2)
+        assert not member.left
+        store.unreadable.clear()
+        ship_tens(member, clock, 1)
+        keep_trying(member, clock)
+    assert {last for _, _, last in member.left} == {10}
 
 
 def test_a_log_that_is_begun_anew_has_an_archive_of_its_own(member: Member, store: MemoryStore, clock: Clock) -> None:
