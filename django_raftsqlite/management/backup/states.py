@@ -277,7 +277,7 @@ class States:
     def _wait_for_archive(self, kept: Kept, target: Target, status: NodeStatus | None) -> bool:
         """Wait for the entries up to the target that a running node has and the archive lacks. Raises CommandError.
 
-        Return whether a running node has confirmed that the archive lacks none.
+        Return whether a running node has confirmed that the storage lacks none.
         """
         config = self.cluster.config
         if kept.current is None or status is None:
@@ -294,12 +294,14 @@ class States:
         self.cluster.inform(f"waiting for up to {seconds(timeout)} until the newest writes are archived")
         if enough(end := log.wait(enough, timeout, intact=True)):
             return True
+        backed_up = [each.index for each in kept.backups if last_of(each.archive or "", kept.left) == kept.current]
+        if (last := max([end.last, *backed_up])) >= wanted or target.index in backed_up:
+            return True  # a backup has what the archive lacks
         problem = status["archive"] and status["archive"]["problem"]
         raise CommandError(
             f"nothing was changed: the archive of {self.cluster.alias} in {kept.archive} ends at log index "
             f"{end.last}, but the cluster has entries up to {wanted}, which may belong to {target} "
-            f"({problem or 'see raft status'}). Try again, or accept the archive's last state: "
-            f"{self._to_index} {end.last}"
+            f"({problem or 'see raft status'}). Try again, or accept the last stored state: {self._to_index} {last}"
         )
 
     @property

@@ -356,6 +356,7 @@ def stop_encrypting(config: NodeConfig, place: Place) -> None:
     if config.backup_key or _member_has_key(config):
         raise BackupFailed(f"nothing was changed: first remove {OPTION} on all machines, and restart them")
     for each in (place, config.archive.open() if config.archive else place):
+        require_mounted(config, each)
         if TURNED_OFF not in each.names():
             each.write(TURNED_OFF, io.BytesIO(b"\n"), lambda _: None)
     (config.folder / NOTE).unlink(missing_ok=True)

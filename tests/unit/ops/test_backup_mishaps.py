@@ -25,7 +25,7 @@ from django_raftsqlite.core.node.telemetry.measures import read_last_backup
 from django_raftsqlite.dbapi import connect
 from django_raftsqlite.management.commands import raft
 from django_raftsqlite.management.verbs import backup
-from django_raftsqlite.ops.backups import archived_log
+from django_raftsqlite.ops.backups import archived_log, mounts
 from django_raftsqlite.ops.backups.archived_log import Tail
 from django_raftsqlite.ops.backups.archiving import archive_in_storage
 from django_raftsqlite.ops.backups.catalogue import read_catalogue
@@ -385,6 +385,24 @@ def test_a_half_written_last_segment_does_not_count_as_archived(new_shop: NewSho
     assert shop.rows() == "ab"
 
 
+def test_a_state_that_a_backup_holds_needs_no_newest_segment(
+    new_shop: NewShop, kept: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shop = new_shop()
+    shop.add("a")
+    index = shop.back_up().index
+    eventually(lambda: open_node(shop.config).status()["archive"]["index"] == index, "the backup is in the archive")
+    monkeypatch.setattr(archived_log, "UPLOAD_SECONDS", 0.0)
+    max(kept.rglob("*.entries.gz")).write_bytes(b"damaged")
+    assert f"log index {index}" in shop.raft("restore", "--into", tmp_path / "newest")
+    shop.add("b")
+    max(kept.rglob("*.entries.gz")).write_bytes(b"damaged")
+    with pytest.raises(CommandError, match=f"the last stored state: --to-index {index}$"):
+        shop.raft("restore", "--into", tmp_path / "refused")
+    shop.raft("restore", "--to-index", index, "--yes")
+    assert shop.rows() == "a"
+
+
 def test_an_edit_of_a_killed_nodes_file_is_a_gap_until_the_next_backup(new_shop: NewShop, tmp_path: Path) -> None:
     shop = new_shop()
     shop.add("a")
@@ -470,6 +488,22 @@ def test_an_unreadable_backup_stops_no_restore_and_stays_with_its_log(
     assert shop.rows() == "ab"
 
 
+@pytest.mark.parametrize("fault", ["damaged", "without its key"])
+def test_an_unusable_backup_counts_for_keep_and_goes_in_its_turn(new_shop: NewShop, kept: Path, fault: str) -> None:
+    shop = new_shop()
+    shop.add("a")
+    unusable = shop.back_up(key="age1lost" if fault == "without its key" else None).file
+    if fault == "damaged":
+        (kept / unusable).write_bytes(b"damaged")
+    shop.add("b")
+    assert "removed default" not in shop.raft("backup", "--keep", 2)
+    moment = shop.add("c")
+    shop.add("d")
+    assert f"removed {unusable}" in shop.raft("backup", "--keep", 2)
+    shop.raft("restore", "--to", moment, "--yes")
+    assert shop.rows() == "abc"
+
+
 def test_the_unreadable_files_of_another_site_stop_nothing(new_shop: NewShop, kept: Path) -> None:
     other = new_shop("other")
     other.add("o")
@@ -531,6 +565,35 @@ def test_a_directory_that_is_no_longer_mounted_gets_no_backup(new_shop: NewShop,
     shop.raft("backup", kept)
 
 
+@pytest.mark.parametrize("source", ["fstab", "disk.mount"])
+@pytest.mark.parametrize("through_a_link", [False, True])
+def test_a_directory_whose_disk_was_never_mounted_gets_no_backup_and_no_archive(
+    new_shop: NewShop, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str, through_a_link: bool
+) -> None:
+    (directory := tmp_path / "other disk" / "shop").mkdir(parents=True)
+    line = f"nas:/backups\t{tmp_path}/other\\040disk/ nfs nofail 0 0\n"
+    unrelated = f"# old {directory} nfs\n/dev/a {tmp_path} ext4\n/dev/b {directory}2 ext4\n/dev/c none swap\n"
+    (tmp_path / "fstab").write_text(unrelated + line * (source == "fstab"))
+    (tmp_path / "disk.mount").write_text(f"[Mount]\nWhere={directory.parent}\n" * (source != "fstab"))
+    for name, path in {"FSTAB": tmp_path / "fstab", "UNITS": tmp_path, "MOUNTED": tmp_path / "mounts"}.items():
+        monkeypatch.setattr(mounts, name, path)
+    (tmp_path / "link").symlink_to(directory)
+    storage = FileSystemStorage(tmp_path / "link" if through_a_link else directory)
+    monkeypatch.setattr("django_raftsqlite.ops.backups.places.storages", {"backups": storage})
+    shop = new_shop()
+    shop.config = replace(shop.config, archive=archive_in_storage("backups", "default", 0.02, 10**6))
+    write(open_node(shop.config), "CREATE TABLE t (x)")
+    eventually(lambda: "other disk is not mounted" in findings(shop), "the status says so")
+    for arguments in ([], [directory]):
+        with pytest.raises(CommandError, match=f"Mount it, or remove it from .*{source}"):
+            shop.raft("backup", *arguments)
+    assert not list(directory.iterdir())
+    (tmp_path / "mounts").write_text(line)
+    shop.raft("backup")
+    shop.raft("restore", "--to", shop.add("a"), "--yes")
+    assert shop.rows() == "a"
+
+
 @pytest.fixture
 def stored_shop(new_shop: NewShop, kept: Path, monkeypatch: pytest.MonkeyPatch) -> Shop:
     """A shop with a backup, whose archive is in an entry of ``STORAGES``."""
@@ -552,8 +615,9 @@ def test_the_archive_waits_for_a_directory_that_has_gone(stored_shop: Shop, kept
     kept.rename(tmp_path / "unmounted")
     write(open_node(shop.config), "INSERT INTO t VALUES ('c')")
     eventually(lambda: "its disk is not mounted" in findings(shop), "the status says so")
-    with pytest.raises(CommandError, match="its disk is not mounted"):
-        shop.raft("backup")
+    for arguments in ([], ["--stop-encrypting"]):
+        with pytest.raises(CommandError, match="its disk is not mounted"):
+            shop.raft("backup", *arguments)
     assert not kept.exists()
     (tmp_path / "unmounted").rename(kept)
     shop.raft("restore", "--to", shop.add("d"), "--yes")

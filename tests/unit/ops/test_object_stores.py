@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import gc
+import gzip
 import io
 import json
 import re
@@ -255,6 +256,33 @@ def test_settings_for_static_files_do_not_change_what_is_kept(make: Make) -> Non
         place.write(name, io.BytesIO(b"as it is"), lambda _: None)
         with place.open(name) as file:
             assert file.read() == b"as it is"
+
+
+@pytest.mark.parametrize("name", ["a.sqlite3.gz", "log/1-2.entries.gz"])
+def test_a_compressed_file_is_stored_without_a_content_encoding(make: Make, name: str) -> None:
+    """A store may unpack an object that has one, which then no longer matches its checksum."""
+    for inherited in (
+        {},
+        {
+            "AWS_S3_OBJECT_PARAMETERS": {"ContentEncoding": "gzip"},
+            "GS_OBJECT_PARAMETERS": {"content_encoding": "gzip"},
+            "AZURE_OBJECT_PARAMETERS": {"content_encoding": "gzip"},
+        },
+    ):
+        with override_settings(**inherited):
+            storage = make()
+        data = gzip.compress(b"as it is")
+        StoragePlace(storage, "p", "the store").write(name, io.BytesIO(data), lambda _: None)
+        assert not encoding_of(storage, f"p/{name}")
+        storage.save(name, io.BytesIO(data))
+        assert encoding_of(storage, name) == "gzip", "the project's own storage is unchanged"
+
+
+def encoding_of(storage: Any, path: str) -> str | None:
+    if hasattr(storage, "azure_container"):
+        return storage.client.get_blob_client(path).get_blob_properties().content_settings.content_encoding
+    is_google = hasattr(storage.bucket, "get_blob")
+    return (storage.bucket.get_blob(path) if is_google else storage.bucket.Object(path)).content_encoding
 
 
 def test_progress_is_told(place: StoragePlace) -> None:
