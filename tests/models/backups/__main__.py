@@ -21,6 +21,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, help="only this seed and those that it builds on, with their steps")
     parser.add_argument("--keep-going", action="store_true", help="count the failures by their rule")
     parser.add_argument("--without", nargs="+", default=[], metavar="STEP", help="leave these steps out")
+    parser.add_argument("--only", nargs="+", metavar="STEP", help="take only these steps")
     options = parser.parse_args()
     folder = tempfile.mkdtemp(prefix="raftsqlite-model-")
     atexit.register(shutil.rmtree, folder, ignore_errors=True)  # before the nodes, so that it runs after they close
@@ -35,7 +36,9 @@ def main() -> int:
     logging.disable(logging.CRITICAL)
     from .histories import STEPS, run  # needs the settings
 
-    for step in options.without:
+    if unknown := {*options.without, *(options.only or ())} - STEPS.keys():
+        parser.error(f"there is no step {', '.join(sorted(unknown))}; these exist: {', '.join(STEPS)}")
+    for step in {*options.without, *(STEPS.keys() - set(options.only or STEPS))}:
         del STEPS[step]
 
     first, count = (options.start, options.seeds) if options.seed is None else (options.seed, 1)

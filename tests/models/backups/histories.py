@@ -23,9 +23,11 @@ from typing import TypeVar
 from django.core.files.storage import storages
 
 from django_raftsqlite.core.common.encryption import MAGIC, NO_KEY, new_key
+from django_raftsqlite.ops.backups.places import Folder
+from django_raftsqlite.ops.backups.taking import take_backup
 
 from .bucket import PREFIX
-from .sites import CLOCK, SEGMENT, Answer, Moment, Rows, Site, quick_nodes, rows_in
+from .sites import CLOCK, SEGMENT, Answer, Broken, Moment, Rows, Site, quick_nodes, require, rows_in
 
 T = TypeVar("T")
 
@@ -43,6 +45,7 @@ STEPS = {
     "write_while_uploads_fail": 3,
     "add_strange_files": 2,
     "restart": 1,
+    "restart_on_a_bad_segment": 2,
     "restart_while_the_storage_lies": 1,
     "edit_by_hand": 1,
     "edit_after_a_kill": 1,
@@ -50,20 +53,8 @@ STEPS = {
     "prune_on_a_copy": 1,
     "restore_past_a_rename": 1,
     "rebuild_after_an_edit": 1,
+    "adopt_in_a_shared_directory": 1,
 }
-
-
-class Broken(AssertionError):
-    """A rule does not hold."""
-
-    def __init__(self, rule: str, details: object) -> None:
-        super().__init__(f"{rule}: {details}")
-        self.rule = rule
-
-
-def require(condition: object, rule: str, details: object = "") -> None:
-    if not condition:
-        raise Broken(rule, details)
 
 
 def run(seeds: range, done: Counter[str], *, verbose: bool = False) -> Iterator[tuple[int, Broken]]:
@@ -196,11 +187,10 @@ class World:
         require(not before or site.reachable(site.archive), "pruning keeps the newest backups")
 
     def spoil_a_file(self, site: Site) -> None:
-        """Spoil a backup, a manifest or a segment. The leader's newest is left out: the archive needs it."""
+        """Spoil a backup, a manifest or a segment."""
         segments = [each for each in self.bucket.listed() if site.owns(each) and "/log/" in each]
-        newest = [each for each in segments if site.archive in each][-1:]
         backups = [each for each in self.bucket.listed() if site.owns(each) and "/log/" not in each]
-        if paths := self.chance.choice([[each for each in segments if each not in newest], backups]):
+        if paths := self.chance.choice([segments, backups]):
             # The files' names are random, and their order in the history is not.
             path = self.pick([each for each in list(self.bucket.files) if each in paths])
             self.bucket.bad[path] = self.chance.choice(["unreadable", "damaged", "missing"])
@@ -281,14 +271,20 @@ class World:
 
     def restart(self, site: Site) -> None:
         site.stop()
-        site.settle(despite_problems=not self.bucket.bad)
+        site.settle(despite_problems=True)
+
+    def restart_on_a_bad_segment(self, site: Site) -> None:
+        """A new leader looks at the newest segment first."""
+        newest = [each for each in self.bucket.listed() if site.owns(each) and site.archive in each][-1:]
+        self.bucket.bad.update(dict.fromkeys(newest, self.chance.choice(["unreadable", "damaged", "missing"])))
+        self.restart(site)
+        self.write(site)
+        site.settle(despite_problems=True)
 
     def restart_while_the_storage_lies(self, site: Site) -> None:
         if self.bucket.bad:
             return
-        for _ in range(40):  # so that the node's log no longer has all that is archived
-            site.execute("DELETE FROM t WHERE x IS NULL")
-        site.settle()
+        site.outgrow_the_log()
         before = site.reachable(site.archive)
         site.stop()
         self.bucket.lies = True
@@ -317,6 +313,7 @@ class World:
         site.edits.append((last.archive, last.index))
         self.tick(site)
         site.execute("DELETE FROM t WHERE x IS NULL")
+        site.settle(despite_problems=True)
 
     def edit(self, site: Site) -> None:
         site.rows += (f"edit{next(self.numbers)}",)
@@ -403,6 +400,22 @@ class World:
         self.raft(copy, "backup", "--keep", 1)
         copy.stop()
         require(before <= site.reachable(site.archive), "a copy's pruning takes nothing from the site")
+
+    def adopt_in_a_shared_directory(self, site: Site) -> None:
+        """The project's other database keeps its backup in the directory that the site adopts and prunes."""
+        (directory := self.new_path()).mkdir()
+        other = Site("files", self.new_path(), self.bucket, None)
+        other.config = replace(other.config, archive=None)
+        try:
+            other.execute("CREATE TABLE t (x)")
+            theirs = directory / take_backup("files", other.config, Folder(directory)).file
+        finally:
+            other.stop()
+        self.tick(site)
+        self.raft(site, "backup", directory)
+        self.raft(site, "backups", directory, "--adopt", "*")
+        self.raft(site, "backup", directory, "--keep", 1, "--compress")
+        require(theirs.exists(), "pruning removes no backup of another alias")
 
     # Rules ----------------------------------------------------------------------------------------------------
 

@@ -35,6 +35,19 @@ SEGMENT = re.compile(rf"{PREFIX}log/(\w+)/\w+/(\d+)-(\d+)-\w+\.entries\.gz")
 Rows = tuple[str, ...]
 
 
+class Broken(AssertionError):
+    """A rule does not hold."""
+
+    def __init__(self, rule: str, details: object) -> None:
+        super().__init__(f"{rule}: {details}")
+        self.rule = rule
+
+
+def require(condition: object, rule: str, details: object = "") -> None:
+    if not condition:
+        raise Broken(rule, details)
+
+
 class WallClock:
     """The time of the site that acts, in whole seconds. It stands still during a step."""
 
@@ -65,6 +78,7 @@ def quick_nodes() -> Iterator[None]:
         "ops.backups.archived_log": {"POLL_SECONDS": 0.002, "UPLOAD_SECONDS": 0.02},
         "core.node.host": {"TICK_SECONDS": 0.003, "IDLE_TICK_SECONDS": 0.02},
         "core.node.log.archive": {"MAX_RETRY_SECONDS": 0.02},
+        "core.node.log.compaction": {"CHECK_INTERVAL_SECONDS": 0.002},
         "core.node.telemetry.measures": {"DISK_CHECK_INTERVAL_SECONDS": 0.002},
     }
     with ExitStack() as stack:
@@ -166,7 +180,17 @@ class Site:
             is_done = (archive["index"] or 0) >= status["commit_index"] == status["applied_index"]
             if archive["name"] and (is_done or (archive["problem"] and not despite_problems)):
                 return status
-            assert time.monotonic() < deadline, f"the archive of {self.name} does not go on: {archive}"
+            require(time.monotonic() < deadline, "a bad file stops no upload", archive)
+            time.sleep(0.001)
+
+    def outgrow_the_log(self) -> None:
+        """Write until the node's log has lost all that is archived now, so that nothing could upload it again."""
+        archived = self.settle()["archive"]["index"]
+        for _ in range(2 * self.config.log_entries):
+            self.execute("DELETE FROM t WHERE x IS NULL")
+        deadline = time.monotonic() + DEADLINE_SECONDS
+        while self.settle()["log"]["first_index"] <= archived:
+            assert time.monotonic() < deadline, f"the log of {self.name} is not truncated"
             time.sleep(0.001)
 
     def note_moment(self) -> Moment:
