@@ -69,9 +69,11 @@ def run(django: str, labels: list[str]) -> Report:
         for folder in ("postgres_tests", "forms_tests"):
             shutil.copytree(source / folder, copy / folder)
         _without_guards(copy / "postgres_tests")
-        # The system checks would refuse the models of ranges and hstore.
-        settings = 'from raftsuite.settings import *\nSILENCED_SYSTEM_CHECKS = ["raftsqlite.E033"]\n'
-        (copy / "settings.py").write_text(settings)
+        # The system checks would refuse the models of ranges and hstore. The runner overwrites that setting.
+        runner = copy / "runtests.py"
+        silenced = "SILENCED_SYSTEM_CHECKS = ["
+        runner.write_text(runner.read_text().replace(silenced, f'{silenced}"raftsqlite.E033",'))
+        (copy / "settings.py").write_text("from raftsuite.settings import *\n")
         command = ["runtests.py", "--settings=settings", "--parallel=1", "--noinput", "-v0"]
         command += [f"postgres_tests.test_{label}" for label in labels]
         return run_tests(environment, command, copy, Way(setup="postgresql"))
