@@ -65,6 +65,7 @@ def databases() -> Iterator[Databases]:
                     with each.schema_editor() as editor:
                         editor.create_model(Deal)
                     Deal.objects.bulk_create(_deal(key, *row) for key, row in enumerate(ROWS, start=1))
+                    sql("CREATE VIEW shown AS SELECT * FROM deal")
             yield running
         finally:
             del apps.all_models["queries"][Deal._meta.model_name]
@@ -139,6 +140,14 @@ CONDITIONS = [
     ("concat(id, n) = '14' OR CAST(id AS text) = '2'", []),
     ("id IN (WITH s (k, t) AS (SELECT id, sold FROM deal) SELECT k FROM s WHERE t = '2026-01-02')", []),
     ("'n' || (n + 1) = 'n5'", []),
+    ("id IN (SELECT id FROM shown WHERE token = %s OR sold = %s)", [str(KEY), MIDNIGHT.date()]),
+    ("id IN (WITH s (t) AS (VALUES (%s)) SELECT id FROM deal d, s WHERE d.sold = s.t)", [MIDNIGHT.date()]),
+    ("id IN (SELECT id FROM deal WHERE token IN (SELECT token FROM deal EXCEPT SELECT %s))", [str(KEY)]),
+    ("span + '01:00:00' = %s", [timedelta(hours=2)]),
+    ("mod(n, 3) / 2 = 0", []),
+    ("substr(code, %s) = 'zoe'", [-2]),
+    ("substr(code, 1, %s) = 'zo'", ["2"]),
+    ("id IN (SELECT s.n FROM (SELECT n, 1 FROM deal GROUP BY n UNION SELECT 2, %s) s)", [1]),
 ]
 
 
@@ -181,6 +190,17 @@ def test_a_condition_finds_postgresqls_rows_in_each_kind_of_raw_sql(
         ("id IN (SELECT 1 UNION SELECT 2 INTERSECT SELECT 2)", []),
         ("id IN (WITH s (x) AS (SELECT price FROM deal) SELECT x / 4 FROM s)", []),
         ("id IN (SELECT x / 4 FROM (SELECT 1 AS x UNION SELECT price FROM deal) s)", []),
+        ("id IN (WITH s (x) AS MATERIALIZED (SELECT price FROM deal) SELECT x / 4 FROM s)", []),
+        ("id IN (SELECT price / 4 FROM shown)", []),
+        ("coalesce(n, 1.0) / 3 > 1", []),
+        ("trunc(n) / 8 > 0", []),
+        ("n * (0.1) = 0.3", []),
+        ("code || (n > 3) = 'adamtrue'", []),
+        ("format('%%s', price) = '10.00'", []),
+        ("id IN (SELECT n FROM deal GROUP BY %s)", [1]),
+        ("id IN (SELECT count(*) OVER (ORDER BY sold RANGE %s PRECEDING) FROM deal)", [timedelta(1)]),
+        ("id IN (SELECT a.id FROM deal a, deal b RIGHT JOIN deal c ON c.id = b.id + 9)", []),
+        ("sold IN (SELECT day FROM deal UNION SELECT sold FROM deal)", []),
     ],
 )
 def test_what_sqlite_would_compute_otherwise_is_refused_unless_marked(
@@ -260,12 +280,14 @@ def test_a_raw_write_stores_what_the_orm_finds(databases: Databases) -> None:
         "SELECT 9, code, 1.005 AS p, 2.6 AS n, %(day)s AS s, day, clock, span, %(key)s t, paid, facts "
         "FROM deal WHERE id = 1",
         "UPDATE deal SET (price, n, sold, token) = (1.005, '3', %(day)s, %(key)s) WHERE id = 4",
+        "UPDATE deal SET price = s.column1, n = 2.5e0, sold = s.column2, token = %(key)s "
+        "FROM (VALUES (%(price)s, %(day)s)) s WHERE id = 4",
     ],
 )
 def test_each_form_of_a_write_stores_what_the_orm_finds(databases: Databases, write: str) -> None:
     def ask() -> Any:
         with rolled_back():
-            sql(write, {"day": MIDNIGHT.date(), "span": timedelta(1), "key": str(KEY)})
+            sql(write, {"price": D("1.005"), "day": MIDNIGHT.date(), "span": timedelta(1), "key": str(KEY)})
             return Deal.objects.filter(price="1.01", n=3, sold=MIDNIGHT, token=KEY).count()
 
     assert databases.same(ask).value == 1
@@ -275,6 +297,56 @@ def test_an_integers_column_gets_no_text_and_no_fraction(databases: Databases) -
     assert databases.same(lambda: sql("UPDATE deal SET n = %s", [""])).text == "raises DataError"
     with as_default(databases.here), pytest.raises(NotSupportedError):
         sql("UPDATE deal SET n = n * %s", [1.5])
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "n = n * 2000000000",
+        "n = n * 9000000000000000000",
+        "n = CAST(code AS integer)",
+        "n = mod(n, 0)",
+        "code = code || 'twelve signs'",
+        "price = n * 1000000",
+    ],
+)
+def test_a_computed_value_that_does_not_fit_is_an_error(databases: Databases, change: str) -> None:
+    assert databases.same(lambda: outcome(f"UPDATE deal SET {change}", [])).text == "raises DataError"
+
+
+def test_a_text_with_nul_is_not_stored(databases: Databases) -> None:
+    assert databases.same(lambda: outcome("UPDATE deal SET note = %s", ["a\0b"])).text == "raises DataError"
+
+
+def test_a_table_without_a_model_has_the_types_of_its_present_columns(databases: Databases) -> None:
+    def ask() -> Any:
+        found = []
+        for kind in ("numeric(8, 2)", "numeric(8, 1)"):
+            with rolled_back():
+                sql(f"CREATE TABLE own (cost {kind}, at timestamp, name varchar(5))")
+                sql("INSERT INTO own VALUES (1.049, %s, 'Zoe'), (1.049, '2026-01-02', 'adam')", [MIDNIGHT.date()])
+                found += sql("SELECT name FROM own WHERE cost > 1 AND at = %s ORDER BY name", ["2026-01-02T00:00"])
+                found += sql("SELECT count(*) FROM own WHERE cost = 1")
+        return found
+
+    assert databases.same(ask).value == [["adam"], ["Zoe"], [0], [2]]
+
+
+def test_raw_sql_without_a_type_fits_the_query_around_it(databases: Databases) -> None:
+    def ask() -> Any:
+        orders = (
+            Deal.objects.order_by(RawSQL("code", [])),
+            Deal.objects.extra(order_by=["deal.code"]),
+            Deal.objects.extra(select={"x": "code"}, order_by=["x"]),
+        )
+        with rolled_back():
+            Deal.objects.filter(id=1).update(sold=RawSQL("%s", [MIDNIGHT.date()]))
+            found = Deal.objects.filter(sold=RawSQL("%s", [MIDNIGHT.date()]), token=RawSQL("%s", [str(KEY)]))
+            return found.count(), [[each.id for each in rows] for rows in orders]
+
+    assert databases.same(ask).value == [1, [[5, 3, 2, 1, 4]] * 3]
+    with as_default(databases.here), pytest.raises(NotSupportedError):
+        Deal.objects.update(sold=RawSQL("day", []))
 
 
 def test_a_batch_is_raw_sql_too(databases: Databases) -> None:
@@ -320,6 +392,7 @@ FORMS = [
     *["{}"] * 12,
     *("coalesce({0}, {0})", "({})", "CASE WHEN id > 1 THEN {} END", "(SELECT s.{} FROM deal s WHERE s.id = 2)"),
     *("{} / 4", "{} * 3", "{0} + {0}", "{} - 1", "-{}", "abs({})", "round({})", "lower({})", "upper({})"),
+    *("trunc({}) / 8", "mod({}, 3) / 2", "coalesce({}, 1.0) / 3"),
     *("(SELECT sum({}) FROM deal)", "(SELECT min({}) FROM deal)", "(SELECT max({0}) FROM (SELECT {0} FROM deal) t)"),
 ]
 
@@ -351,9 +424,10 @@ def random_statement(chance: random.Random) -> tuple[str, list[Any]]:
     if chance.random() < 0.25:
         new = value(column) if chance.random() < 0.7 else chance.choice(FORMS[:-3]).format(column)
         return f"UPDATE deal SET {column} = {new} WHERE {condition()}", params
+    table = chance.choice(["deal", "deal", "shown"])
     where = chance.choice([" AND ", " OR NOT "]).join(condition() for _ in range(chance.randint(1, 2)))
     order = chance.choice(FORMS).format(column) + chance.choice(["", " DESC", " NULLS FIRST"])
-    return f"SELECT id FROM deal WHERE {where} ORDER BY {order}, id", params
+    return f"SELECT id FROM {table} WHERE {where} ORDER BY {order}, id", params
 
 
 def outcome(text: str, params: list[Any]) -> Any:

@@ -24,7 +24,7 @@ from ..functions.numbers import in_range
 from .containers import is_array, is_container, stored
 from .expressions import casts, containers, decimals, quick_decimals, search, types, wide_decimals
 from .expressions.rewriting import may_rewrite
-from .expressions.sql import Rewritten, call, fill, ordinary, refusal
+from .expressions.sql import Rewritten, call, fill, ordinary, refusal, used_for
 from .translations import Sql
 
 
@@ -34,7 +34,7 @@ def _length(field: Any, connection: Any) -> int | None:
     return int(found[1]) if found else None
 
 
-def _target(field: Any) -> types.Type:
+def target_of(field: Any) -> types.Type:
     """Return a column's type. SQLite's automatic ids always have 64 bits."""
     return types.BIGINT if isinstance(field, models.AutoField) else types.type_of_field(field)
 
@@ -64,9 +64,9 @@ def _fitted(column: Any, value: Any, connection: Any) -> Any:
         fits = type(column) in types.SIMPLE_FIELDS and len(value) <= int(column.max_length or len(value))
         if not fits and (length := _length(column, connection)):
             return cast_functions.limited(value, length)
-    elif isinstance(value, int) and (bits := _target(column).bits):
+    elif isinstance(value, int) and (bits := target_of(column).bits):
         return in_range(value, bits)
-    elif isinstance(value, Decimal) and _target(column).kind == "numeric":
+    elif isinstance(value, Decimal) and target_of(column).kind == "numeric":
         if wide_decimals.rounds(connection):
             value = wide_decimals.shortened(column, value)
         return decimal_functions.stored(decimal_functions.checked(value), column.max_digits, column.decimal_places)
@@ -76,7 +76,7 @@ def _fitted(column: Any, value: Any, connection: Any) -> Any:
 def assigned_expression(field: Any, expression: Any) -> Any:
     """Return a resolved expression, converted to the type of a field's column and checked against its limits."""
     column = types.column_field(field)
-    target = _target(column)
+    target = target_of(column)
     if is_container(column):
         return containers.as_container(expression, column)
     if target.kind == "other":
@@ -84,7 +84,7 @@ def assigned_expression(field: Any, expression: Any) -> Any:
     is_text = type(expression) is models.Value and isinstance(expression.value, str)
     if is_text and target.kind in {"duration", "inet", "binary"}:
         expression = _parsed(expression.value, column)
-    expression = containers.as_scalar(expression, column)
+    expression = containers.as_scalar(used_for(expression, field, is_assigned=True), column)
 
     def write(node: Any, compiler: Any) -> Sql:
         if target.kind == "numeric":
@@ -100,11 +100,11 @@ def assigned_expression(field: Any, expression: Any) -> Any:
 
 def _parsed(text: str, column: Any) -> Any:
     """Return a constant for the text of a duration, an IP address or bytes, for which SQL has no cast."""
-    if _target(column).kind == "binary":
+    if target_of(column).kind == "binary":
         if "\\" in text:  # PostgreSQL reads escapes
             raise refusal(f"the text {text!r:.80} for {column}", "Write bytes.")
         return models.Value(text.encode())
-    if _target(column).kind == "inet":
+    if target_of(column).kind == "inet":
         return models.Value(column.get_prep_value(text))
     duration = parse_duration(text)
     if duration is None or text.count(":") == 1:  # hours and minutes for PostgreSQL, but not for Django

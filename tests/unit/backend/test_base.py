@@ -491,7 +491,7 @@ def test_raw_queries_convert_by_the_declared_type_as_djangos_backend_does(declar
     with connection.cursor() as cursor:
         cursor.execute(f"CREATE TABLE {table} (a {declared})")
         try:
-            cursor.execute(f"INSERT INTO {table} VALUES (%s)", [stored])
+            cursor.execute(f"INSERT INTO {table} VALUES (%s) /* sqlite */", [stored])
             assert cursor.execute(f"SELECT a FROM {table}").fetchone() == (value,)
         finally:
             cursor.execute(f"DROP TABLE {table}")

@@ -485,7 +485,7 @@ def test_models_of_two_databases_are_refused(row, monkeypatch):
 def test_a_key_that_cannot_be_read_leads_to_one_reload(kind, stored, caplog):
     model = migrate(ProjectState(), create("K", ("k", kind(primary_key=True))), Watch("K")).apps.get_model("place.K")
     news(model)
-    sql(f"INSERT INTO place_k VALUES ({stored})")
+    sql(f"INSERT INTO place_k VALUES ({stored}) /* sqlite */")
     assert (news(model), news(model)) == (["missed"], [])
     assert 'a key of ["place_k"] cannot be read' in caplog.text
 
@@ -506,7 +506,7 @@ def test_only_an_update_that_changes_a_stored_value_is_a_change(state):
     for column in columns:
         for value in "NULL", "1", "1.0", "'1'", "x'31'", "'a'", "'A'", "'A '", "'A '", "NULL":
             before = repr(sql("SELECT * FROM place_row"))
-            sql(f"UPDATE place_row SET {column} = {value} WHERE id = 1")
+            sql(f"UPDATE place_row SET {column} = {value} WHERE id = 1 /* sqlite */")
             changed = repr(sql("SELECT * FROM place_row")) != before
             assert news(row) == [("update", 1)] * changed, (column, value)
 

@@ -9,15 +9,18 @@ from types import NoneType
 from typing import Any, Final
 
 from django.db.models import Field
-from django.db.models.expressions import Col, Func, RawSQL
+from django.db.models.expressions import Col, Func, RawSQL, Ref
 from django.db.models.functions import Collate
 from django.db.models.sql import InsertQuery
 
+from ....core.common.interruptions import suppress
 from ....core.sqlite.text import has_keyword
 from ...functions.collation import CASELESS, EN_US, ICU
+from ...raw_refusal import RefusedSql
 from ..expressions import types
 from ..expressions.memo import memoized
 from ..expressions.sql import Rewritten
+from ..raw import entry
 from ..translations import writes_own_sql
 from .names import BINARY, meaning_of
 
@@ -46,6 +49,15 @@ def _declares_text(node: Any, connection: Any) -> bool:
     return isinstance(field, Field) and bool(re.fullmatch(_TEXT_TYPES, field.db_type(connection) or ""))
 
 
+def _is_raw_text(node: Any, compiler: Any) -> bool:
+    """Return whether raw SQL without a type, as of ``extra()``, gives a text that the ORM sorts as in English."""
+    raw = node.get_source_expressions()[0] if isinstance(node, Ref) else node
+    if isinstance(raw, RawSQL) and compiler.connection.collation and _is_untyped(raw):
+        with suppress(RefusedSql):  # its translation decides that
+            return entry.expression(raw.sql, compiler.connection, compiler.query).is_collated
+    return False
+
+
 def _is_untyped(node: Any) -> bool:
     """Return whether an expression takes the type of what it is compared with, as NULL and raw SQL do."""
     is_unknown = types.type_of(node) in {types.UNKNOWN, types.OTHER}
@@ -64,7 +76,11 @@ def _reads_or_writes(query: Any) -> bool:
 
 def collation_of(compiler: Any, *operands: Any) -> str | None:
     """Return the order of ours in which a statement compares some texts, or None to leave them to SQLite."""
-    texts = [each for each in operands if is_text(each) or _declares_text(each, compiler.connection)]
+    texts = [
+        each
+        for each in operands
+        if is_text(each) or _declares_text(each, compiler.connection) or _is_raw_text(each, compiler)
+    ]
     if not texts or not _reads_or_writes(compiler.query):
         return None
     if len(texts) < len(operands) and not all(each in texts or _is_untyped(each) for each in operands):

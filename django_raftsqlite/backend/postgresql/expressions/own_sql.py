@@ -18,9 +18,10 @@ from ....core.sqlite.text import masked
 from ..containers import field_of, is_container
 from ..raw import entry
 from ..raw.authors import is_within_as_sqlite
+from ..raw.values import Use
 from ..translations import Sql, translates, writes_own_sql
 from . import calls, everyday, formulas, types
-from .sql import COMPARISONS, Rewritten, by_django, fill, ordinary, refusal
+from .sql import COMPARISONS, Rewritten, by_django, fill, ordinary, refusal, replaced, used_for
 
 logger = logging.getLogger("django_raftsqlite.postgresql")
 
@@ -60,13 +61,27 @@ def _raw(node: Any, compiler: Any) -> Sql | None:
     texts = [node.sql] if isinstance(node, RawSQL) else node.sqls
     # The conditions of one extra() share their parameters.
     text = texts[0] if len(texts) == 1 else " AND ".join(f"({each})" for each in texts)
-    prepared = entry.as_it_is(text) if is_within_as_sqlite() else entry.expression(text, connection, compiler.query)
+    if is_within_as_sqlite():
+        prepared = entry.as_it_is(text)
+    else:
+        prepared = entry.expression(text, connection, compiler.query, Use(*getattr(node, "use", ())))
     params = prepared.parameters(node.params, connection)
     if prepared.sql == text and all(map(is_, params or (), node.params or ())):
         return None
     node = copy(node)
     vars(node).update(sql=prepared.sql, sqls=[prepared.sql], params=params, is_prepared=True)
     found: Sql = compiler.compile(node)
+    return found
+
+
+@translates(*COMPARISONS)
+def _comparison_with_raw(node: Any, compiler: Any) -> Sql | None:
+    """Tell raw SQL with which column it is compared."""
+    if type(node.rhs) is not RawSQL or type(node.lhs) is not Col or not compiler.query.alias_cols:
+        return None
+    if (rhs := used_for(node.rhs, node.lhs.target, is_assigned=False)) is node.rhs:
+        return None
+    found: Sql = compiler.compile(replaced(node, rhs=rhs))
     return found
 
 

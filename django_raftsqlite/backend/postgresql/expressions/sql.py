@@ -10,12 +10,12 @@ from typing import Any, Final
 from django.core.exceptions import EmptyResultSet, FullResultSet
 from django.db import NotSupportedError, models
 from django.db.models import lookups
-from django.db.models.expressions import Col, CombinedExpression, ExpressionList, Ref
+from django.db.models.expressions import Col, CombinedExpression, ExpressionList, RawSQL, Ref
 
 from ...compiler import regrouped
 from ..translations import Sql
 from .dialects import dialect
-from .types import declared_field, with_branches
+from .types import OTHER, declared_field, type_of, type_of_field, with_branches
 
 Writer = Callable[[Any, Any], Sql]
 """A function that returns the SQL of a node, given the node and a compiler."""
@@ -162,3 +162,12 @@ class Rewritten(models.Expression):
 
     def as_sql(self, compiler: Any, connection: Any) -> Any:  # noqa: ARG002 - Django's signature
         return self.write(self.node, compiler)
+
+
+def used_for(node: Any, field: Any, *, is_assigned: bool) -> Any:
+    """Return a ``RawSQL`` without a type that knows the field whose spelling its value needs, or any other node."""
+    if type(node) is not RawSQL or hasattr(node, "use") or type_of(node) != OTHER:
+        return node
+    if type_of_field(field).kind not in {"date", "datetime", "time", "uuid", "boolean"}:
+        return node
+    return replaced(node, use=(field, is_assigned))

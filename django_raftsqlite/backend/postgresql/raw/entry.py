@@ -13,13 +13,13 @@ from uuid import UUID
 from django.apps import apps
 
 from ....core.sqlite.text import MAX_CACHED_LENGTH, QUERIES, cached_if_short, masked, traits
-from ...gateway.connections import has_node
 from ...migrating.skipping import is_migrating
 from ...raw_refusal import is_marked, refused
 from .outline import at, outline
 from .review import Review
-from .scopes import Columns, kind_of, stored_columns, tables_of
-from .values import Use, spelled
+from .scopes import Columns, kind_of
+from .tables import Definition, current_definition, local_definition, stored_columns, tables_of
+from .values import NO_USE, Use, spelled
 
 _ONLY_SQLITES: Final = re.compile(
     r"(?i)\b(?:sqlite_(?:schema|master|temp_\w+|sequence|stat\d)|pragma_\w+|_rowid_)\b|\btypeof\s*\("
@@ -30,7 +30,8 @@ _ONLY_SQLITES: Final = re.compile(
 _OF_REBUILD: Final = ('CREATE TABLE "new__', 'INSERT INTO "new__')
 """The beginnings of the steps with which Django, and a migration that the backend has printed, rebuild a table."""
 _CONVERTED: Final = (Decimal, date, time, timedelta, UUID)
-_UNKNOWN: Final = (Use(),)
+_NUMBER: Final = re.compile(r"-?[\d.]+([eE]\d+)?")
+_UNKNOWN: Final = (NO_USE,)
 
 
 class Prepared(NamedTuple):
@@ -39,6 +40,7 @@ class Prepared(NamedTuple):
     sql: str
     uses: Mapping[int | str, list[Use]]
     computed: Mapping[int | str, tuple[type, ...]]
+    is_collated: bool = False
 
     def parameters(self, given: Any, connection: Any) -> Any:
         """Return the parameters as the ORM spells them. The driver reports those that are no sequence or mapping."""
@@ -50,7 +52,7 @@ class Prepared(NamedTuple):
 
     def _value(self, key: int | str, value: Any, connection: Any) -> Any:
         if isinstance(value, self.computed.get(key, ())):
-            raise refused(self.sql, f"a computation with a {type(value).__name__}, which SQLite does in another way")
+            raise refused(self.sql, f"a parameter ({type(value).__name__}) that SQLite treats in another way there")
         if key not in self.uses and not isinstance(value, _CONVERTED):
             return value
         first, *others = (spelled(value, use, connection) for use in self.uses.get(key, _UNKNOWN))
@@ -68,15 +70,14 @@ def statement(sql: str, connection: Any, *, has_parameters: bool) -> Prepared:
     """Prepare a cursor's statement. Raise RefusedSql."""
     if not isinstance(sql, str) or is_sqlites(sql):  # the driver reports what is no text
         return as_it_is(sql)
-    migrates = is_migrating(connection)
+    migrates = is_migrating(connection)  # a migration's tables differ from today's models
     if not (migrates or _needs_order_of_columns(sql)):
         return _prepared(sql, connection, (), has_parameters)
-    is_local = not migrates and has_node(connection)
-    declared = _registry().tables  # a migration's tables differ from today's models
+    read = current_definition if migrates else local_definition
 
     @cache
     def find(table: str) -> Columns:
-        return stored_columns(connection, table, declared.get(table, {}), is_local=is_local)
+        return stored_columns(connection, table, read(connection, table), _registry().columns)
 
     review = Review(sql, find, {}, has_parameters=has_parameters, collates=bool(connection.collation))
     return _edited(sql, review, connection, has_parameters=has_parameters)
@@ -95,13 +96,17 @@ def _inserted_without_columns(sql: str) -> str:
     return at(nodes, start + 1).text if after.word else ""
 
 
-def expression(sql: str, connection: Any, query: Any) -> Prepared:
-    """Prepare the text of a ``RawSQL``, or a condition of ``extra()``, within a query. Raise RefusedSql."""
+def expression(sql: str, connection: Any, query: Any, use: Use = NO_USE) -> Prepared:
+    """Prepare the text of a ``RawSQL``, or a condition of ``extra()``. Raise RefusedSql.
+
+    - ``connection`` compiles the ``query`` that has the text.
+    - ``use`` is what that query does with the text's value.
+    """
     if is_marked(sql):
         return as_it_is(sql)
     joined = (getattr(getattr(each, "join_field", None), "related_model", None) for each in query.alias_map.values())
     found = tuple(each._meta.concrete_model for each in (query.model, *joined) if each is not None)
-    return _prepared(sql, connection, found, True, is_stored=not query.alias_cols)
+    return _prepared(sql, connection, found, True, is_stored=not query.alias_cols, use=use)
 
 
 @cached_if_short(2048)
@@ -113,12 +118,18 @@ def is_sqlites(sql: str) -> bool:
 
 
 class _Registry:
-    """The tables of the installed models, and the texts that have been prepared for them. Any thread may use it."""
+    """The tables of the installed models, and the texts that have been prepared for them. Any thread may use it.
+
+    A preparation holds as long as the text's tables without a model keep their definitions.
+    """
 
     def __init__(self, models: Iterable[Any]) -> None:
         self.models = models
         self.tables = tables_of(models)
-        self.prepared: dict[tuple[Any, ...], Prepared] = {}
+        self.prepared: dict[tuple[Any, ...], tuple[Prepared, dict[str, Definition]]] = {}
+
+    def columns(self, table: str) -> Columns:
+        return self.tables.get(table, {})
 
 
 _registries: list[_Registry] = [_Registry(())]
@@ -135,26 +146,41 @@ def _registry() -> _Registry:
 
 
 def _prepared(
-    sql: str, connection: Any, models: tuple[Any, ...], has_parameters: bool, *, is_stored: bool = False
+    sql: str,
+    connection: Any,
+    models: tuple[Any, ...],
+    has_parameters: bool,
+    *,
+    is_stored: bool = False,
+    use: Use = NO_USE,
 ) -> Prepared:
     """Return a text's preparation, from the cache if it is short.
 
     - ``models`` are those of the query around the text.
     - ``has_parameters`` says that the text is in one of Django's styles.
     - ``is_stored`` says that it is a part of the schema.
+    - ``use`` is what the query does with the text's value.
     """
     registry = _registry()
-    key = sql, models, has_parameters, is_stored, connection.collation, connection.timezone_name
-    if (found := registry.prepared.get(key)) is None:
-        given = tables_of(models)
-        tables = registry.tables | given
-        collates = bool(connection.collation) and not is_stored
-        review = Review(
-            sql, lambda name: tables.get(name, {}), given, has_parameters=has_parameters, collates=collates
-        )
-        found = _edited(sql, review, connection, has_parameters=has_parameters)
-        if len(sql) <= MAX_CACHED_LENGTH:
-            registry.prepared[key] = found
+    key = sql, models, has_parameters, is_stored, use, connection.collation, connection.timezone_name
+    found, definitions = registry.prepared.get(key, (None, {}))
+    if found and all(local_definition(connection, name) == each for name, each in definitions.items()):
+        return found
+    given = tables_of(models)
+    definitions = {}
+
+    @cache
+    def find(table: str) -> Columns:
+        if (columns := given.get(table) or registry.columns(table)) or is_stored:
+            return columns
+        definitions[table] = local_definition(connection, table)
+        return stored_columns(connection, table, definitions[table], registry.columns)
+
+    collates = bool(connection.collation) and not is_stored
+    review = Review(sql, find, given, has_parameters=has_parameters, collates=collates, use=use)
+    found = _edited(sql, review, connection, has_parameters=has_parameters)
+    if len(sql) <= MAX_CACHED_LENGTH:
+        registry.prepared[key] = found, definitions
     return found
 
 
@@ -162,11 +188,11 @@ def _edited(sql: str, review: Review, connection: Any, *, has_parameters: bool) 
     """Apply a text's review, and spell its constants as their columns do."""
     edits = list(review.edits)
     for node, use in review.literals.items():
-        if kind_of(use.field) == "other" or not (node.kind == "string" or re.fullmatch(r"-?[\d.]+", node.text)):
+        if kind_of(use.field) == "other" or not (node.kind == "string" or _NUMBER.fullmatch(node.text)):
             continue
         text = node.text.replace("%%", "%") if has_parameters else node.text
         value = text if node.kind == "string" else Decimal(text)
-        if (stored := spelled(value, use, connection)) != value and stored != text:
+        if (stored := spelled(value, use, connection)) != value:
             literal = "'" + stored.replace("'", "''") + "'" if isinstance(stored, str) else repr(stored + 0)
             edits.append((node.start, node.end, literal.replace("%", "%%") if has_parameters else literal))
     parts = []
@@ -174,4 +200,4 @@ def _edited(sql: str, review: Review, connection: Any, *, has_parameters: bool) 
     for start, end, text in sorted(edits, key=lambda edit: edit[:2]):
         parts += [sql[position:start], text]
         position = end
-    return Prepared("".join(parts) + sql[position:], dict(review.uses), dict(review.computed))
+    return Prepared("".join(parts) + sql[position:], dict(review.uses), dict(review.computed), review.is_collated)

@@ -16,9 +16,9 @@ _COMPUTING: Final = frozenset(("+", "-", "*", "/", "%", "||", "->", "->>"))
 _RESERVED: Final = frozenset(
     """
     all and as asc between by case collate conflict cross default delete desc distinct do else end escape except
-    exists filter for from full group having in inner insert intersect into is join left like limit natural not null
-    nulls offset on or order outer over partition returning right select set table then union update using values when
-    where with
+    exists filter for from full group having in inner insert intersect into is join left like limit materialized
+    natural not null nulls offset on or order outer over partition returning right select set table then union
+    update using values when where with
     """.split()  # noqa: SIM905 - a list would take a line for each word
 )
 COMPOUNDS: Final = frozenset(("union", "except", "intersect"))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Mapping
-from datetime import date, time, timedelta
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from itertools import pairwise
 from typing import Any, Final
@@ -16,7 +16,7 @@ from ...raw_refusal import refused
 from ..expressions.types import column_field
 from .outline import COMPOUNDS, NOTHING, Node, at, items, outline, selected
 from .scopes import WHOLE, Columns, Operand, Scope, Tables, cast_target, has_outer_join, is_query, kind_of
-from .values import Use
+from .values import NO_USE, Use, stored_by
 
 _STORED_OTHERWISE: Final = {
     "numeric": "a decimal, which SQLite computes as a float or an integer",
@@ -34,7 +34,7 @@ _NO_TEXT: Final = frozenset(_STORED_OTHERWISE) - {"date"}
 _NO_ORDER: Final = frozenset(("json", "array", "inet"))
 _REFUSED_ARGUMENTS: Final = {
     **dict.fromkeys(("sum", "avg", "round", "trunc", "mod", "power", "pow", "sqrt"), _NO_ARITHMETIC),
-    **dict.fromkeys(("concat", "concat_ws"), _NO_TEXT),
+    **dict.fromkeys(("concat", "concat_ws", "format"), _NO_TEXT),
     **dict.fromkeys(("min", "max"), _NO_ORDER),
 }
 _CASTS: Final = {
@@ -44,6 +44,12 @@ _CASTS: Final = {
     "blob": frozenset(),
 }
 """The types to which SQLite casts as PostgreSQL does, each with the kinds from which it does not."""
+_PARSED: Final = {
+    **{name: name for name in ("integer", "bigint", "smallint")},
+    **dict.fromkeys(("real", "float", "double"), "float"),
+    "int": "integer",
+}
+"""The types for which SQLite takes any text, each with its name for `pg1_parse`."""
 _CONVERTED: Final = frozenset(
     (("float", "numeric"), ("float", "integer"), ("numeric", "integer"), ("date", "datetime"), ("datetime", "date"))
 ) | {("datetime", "time")}
@@ -58,10 +64,12 @@ _CLASSES: Final[dict[str, tuple[type, ...]]] = {
 """The classes that a parameter may not have where a kind is refused."""
 _EQUALITIES: Final = frozenset(("=", "==", "<>", "!=", "is", "in"))
 _ORDERS: Final = frozenset(("<", "<=", ">", ">=", "between"))
-_AFTER_ORDER: Final = ("limit", "offset", "for", ";")
+_AFTER_ORDER: Final = ("having", "limit", "offset", "for", ";", *COMPOUNDS)
 _BEFORE_NAMES: Final = frozenset(
     ("add", "column", "constraint", "drop", "index", "references", "rename", "to", "view")
 )
+_CONSTANT: Final = frozenset(("parameter", "string", "number"))
+_DATE_BESIDE_DATETIME: Final = "a comparison of a date with a datetime, which are texts here"
 _FRAMES: Final = frozenset(("rows", "range", "groups"))
 _DIVISOR: Final = "nullif(ifnull(nullif(ifnull({}, ''), 0), pg1_float(1, '/', 0)), '')"
 """A divisor that raises DataError if it is zero. It stands only once, since it may have parameters."""
@@ -75,16 +83,25 @@ class Review:
     - ``edits`` has the texts that replace spans of the SQL.
     - ``uses`` has what becomes of each parameter, and ``literals`` the same for constants.
     - ``computed`` has the parameters that the SQL computes with, each with the classes that it may not have.
+    - ``is_collated`` says that the whole text is one operand, which the ORM sorts as in English.
     """
 
     def __init__(
-        self, sql: str, tables: Tables, given: Mapping[str, Columns], *, has_parameters: bool, collates: bool
+        self,
+        sql: str,
+        tables: Tables,
+        given: Mapping[str, Columns],
+        *,
+        has_parameters: bool,
+        collates: bool,
+        use: Use = NO_USE,
     ) -> None:
         """Review a text.
 
         - ``tables`` finds the tables that it names, and ``given`` has those of the query around it.
         - ``has_parameters`` says that it is in one of Django's styles.
         - ``collates`` says that the ORM sorts text as in English.
+        - ``use`` is what the query around it does with its value.
         """
         self.edits: list[tuple[int, int, str]] = []
         self.uses: dict[int | str, list[Use]] = defaultdict(list)
@@ -98,12 +115,20 @@ class Review:
         # As the ORM's, the constraints and indexes of raw SQL keep the order of code points.
         self._collates = collates and not (self._defines and "view" not in {each.text for each in whole.parts[:4]})
         self._has_outer_join = has_outer_join(whole)
-        self._visit(whole, Scope(whole, tables, None, given))
+        self._stored: list[tuple[Node, str]] = []
+        scope = Scope(whole, tables, None, given)
+        self._visit(whole, scope)
+        if use.field is not None and len(whole.parts) == 1:
+            self._within_query(whole.parts[0], scope, use)
+        for node, template in self._stored:
+            self._surround(node, template)
+        self.is_collated = len(whole.parts) == 1 and self._is_collated(whole.parts[0], scope)
 
     def _visit(self, parent: Node, scope: Scope) -> None:
         nodes = parent.parts
+        self._compounds(nodes, scope)
+        self._joins(nodes)
         assignments = self._assignments(nodes, scope)
-        self._compounds(nodes)
         for node in nodes:
             if node.parts and not self._is_compiled(node):
                 self._visit(node, scope.inner[node])
@@ -113,8 +138,8 @@ class Review:
                 self._name(node, at(nodes, place - 1), scope)
             elif node.word == "like":
                 self._like(nodes[place : place + 4])
-            elif node.word == "by" and at(nodes, place - 1).word == "order":
-                self._order(nodes, place + 1, scope)
+            elif node.word == "by":
+                self._terms(nodes, place, scope)
             elif node.word in _EQUALITIES | _ORDERS and node not in assignments:
                 self._comparison(nodes, place, scope)
 
@@ -124,6 +149,7 @@ class Review:
         elif node.kind == "call":
             self._call(node, scope.inner[node])
             self._arguments(node, scope.inner[node])
+            self._typed_call(node, scope.inner[node])
         elif node.kind == "case" and at(node.parts, 0).is_operand:
             tested = [node.parts[0], *(each for before, each in pairwise(node.parts) if before.word == "when")]
             self._compare_values([(each, scope.inner[node]) for each in tested])
@@ -144,10 +170,22 @@ class Review:
             if each.kind == "parameter":
                 self.computed[each.key] += tuple(found for kind in kinds for found in _CLASSES.get(kind, ()))
 
-    def _compounds(self, nodes: list[Node]) -> None:
+    def _compounds(self, nodes: list[Node], scope: Scope) -> None:
         words = [each.word for each in nodes if each.word in COMPOUNDS]
         if any(before != word == "intersect" for before, word in pairwise(words)):
             raise refused(self._sql, "INTERSECT after UNION or EXCEPT, which SQLite computes from left to right")
+        for column in zip(*scope.results(nodes), strict=False) if words else ():
+            self._compare_values(list(column))
+
+    def _joins(self, nodes: list[Node]) -> None:
+        is_listing = has_comma = False
+        for node, after in pairwise(nodes):
+            if node.word in {"select", "from"}:
+                is_listing = node.word == "from"
+                has_comma = False
+            has_comma |= is_listing and node.word == ","
+            if has_comma and node.word in {"right", "full"} and after.word in {"outer", "join"}:
+                raise refused(self._sql, "a RIGHT or FULL JOIN after a comma, which SQLite joins first")
 
     # ---- operators and functions
 
@@ -163,16 +201,16 @@ class Review:
                 self._refuse(operand, scope, kinds, operator.word)
             if operator.word in {"/", "%"} and not (right.kind == "number" and right.text.strip("-0.")):
                 self._surround(right, _DIVISOR)
+            elif operator.word in {"+", "-"} and scope.kinds(chain) == {"duration"}:
+                self._compare_values([(left, scope), (right, scope)])
         self._whole_chain(chain, scope)
 
     def _whole_chain(self, chain: Node, scope: Scope) -> None:
         operators = {each.word for each in chain.parts[1::2]}
         if "||" in operators and operators - {"||", "->", "->>"}:
             raise refused(self._sql, "|| beside arithmetic without parentheses, where SQLite joins the texts first")
-        if "/" in operators and WHOLE in scope.fields(chain) and "float" not in scope.kinds(chain):
-            raise refused(
-                self._sql, "a division of floor(), ceil() or a sum of big integers, whose rest SQLite drops"
-            )
+        if "/" in operators and _drops_rest(chain, scope):
+            raise refused(self._sql, "a division whose rest SQLite drops, as of floor() or a sum of big integers")
         if _has_inexact_constant(chain, scope):
             raise refused(self._sql, "a computation with an integer and a fraction, which SQLite takes for a float")
 
@@ -199,6 +237,20 @@ class Review:
             raise refused(self._sql, f"{call.text}() with a negative argument, which means something else here")
         if call.text == "round" and len(arguments) == 1 and any(map(_is_float_column, scope.fields(call.parts[0]))):
             raise refused(self._sql, "round() of a float, whose halves PostgreSQL rounds to the even number")
+        if call.text == "format" and arguments and re.search(r"%[-\d$]*[IL$]", arguments[0][0].text):
+            raise refused(self._sql, "format() with a position, %I or %L, which SQLite lacks")
+
+    def _typed_call(self, call: Node, scope: Scope) -> None:
+        """Give the calls PostgreSQL's results whose first argument is of one known kind."""
+        first, *others = scope.arguments(call) or [(NOTHING, scope)]
+        if call.text == "mod" and others and scope.kinds(call.parts[0]) == first[1].kinds(first[0]) == {"integer"}:
+            self._surround(others[0][0], _DIVISOR)
+            self._surround(call, "CAST({} AS INTEGER)")
+        is_computed = any(each.kind != "number" for each, _ in others)
+        if call.text in {"substr", "substring"} and is_computed and first[1].kinds(first[0]) == {"text"}:
+            self.edits.append((call.start, call.parts[0].start, "pg1_substr"))
+            for each, inner in others if call.text == "substr" else ():
+                self._use(each, inner, Use(WHOLE))
 
     def _cast(self, call: Node, scope: Scope) -> None:
         nodes = call.parts[0].parts
@@ -211,6 +263,8 @@ class Review:
             raise refused(self._sql, f"a cast to {self._sql[target.start : target.end]}, a type that SQLite lacks")
         if at(nodes, 1).word == "as":
             self._refuse(nodes[0], scope, _CASTS[target.text], f"a cast to {target.text}")
+            if target.text in _PARSED and (nodes[0].kind == "string" or scope.kinds(nodes[0]) == {"text"}):
+                self._surround(nodes[0], f"pg1_parse('{_PARSED[target.text]}', {{}})")
 
     def _name(self, node: Node, before: Node, scope: Scope) -> None:
         if self._sql[node.start] == "[" and before.is_operand and before.end == node.start:
@@ -251,7 +305,7 @@ class Review:
         fields = [field for each, scope in operands for field in scope.fields(each)]
         kinds = set(map(kind_of, fields))
         if kinds >= {"date", "datetime"}:
-            raise refused(self._sql, "a comparison of a date with a datetime, which are texts here")
+            raise refused(self._sql, _DATE_BESIDE_DATETIME)
         if any(each.kind == "call" and each.text == "random" for each, _ in operands):
             raise refused(self._sql, "random(), which is a 64-bit integer here")
         if "numeric" not in kinds and kinds <= _NUMBERS and any(_is_column(*each) for each in operands):
@@ -279,9 +333,21 @@ class Review:
             kind_of(each) == "text" and not (each.primary_key or vars(each).get("db_collation")) for each in fields
         )
 
-    def _order(self, nodes: list[Node], start: int, scope: Scope) -> None:
-        frames = (place for place in range(start + 1, len(nodes)) if _begins_frame(nodes, place))
-        for term in items(nodes[start : next(frames, None)], *_AFTER_ORDER):
+    def _terms(self, nodes: list[Node], place: int, scope: Scope) -> None:
+        """Review what follows a BY."""
+        end = next((each for each in range(place + 2, len(nodes)) if _begins_frame(nodes, each)), len(nodes))
+        terms = items(nodes[place + 1 : end], *_AFTER_ORDER)
+        has_distance = at(nodes, end).text == "range" and any(each.kind in _CONSTANT for each in nodes[end:])
+        for term in terms:
+            if term[0].kind == "parameter" and at(term, 1).word not in _EQUALITIES | _ORDERS:
+                self.computed[term[0].key] += (int,)  # PostgreSQL takes it for a column's position
+            if has_distance and at(nodes, place - 1).word == "order":
+                self._refuse(term[0], scope, _NO_ARITHMETIC, "a frame's distance")
+        if at(nodes, place - 1).word == "order":
+            self._order(nodes, terms, scope)
+
+    def _order(self, nodes: list[Node], terms: list[list[Node]], scope: Scope) -> None:
+        for term in terms:
             words = {each.word for each in term}
             source = _sorted_column(term[0], nodes)
             is_operand = not at(term, 1).word or at(term, 1).word in {"asc", "desc", "nulls"}
@@ -321,6 +387,14 @@ class Review:
             elif leaf.kind == "string" or use.is_assigned:
                 self.literals[leaf] = use
 
+    def _within_query(self, value: Node, scope: Scope, use: Use) -> None:
+        if use.is_assigned:
+            self._assign(value, use.field, scope)
+        elif scope.kinds(value) | {kind_of(use.field)} >= {"date", "datetime"}:
+            raise refused(self._sql, _DATE_BESIDE_DATETIME)
+        else:
+            self._use(value, scope, use)
+
     def _assignments(self, nodes: list[Node], scope: Scope) -> set[Node]:
         """Review what an INSERT or UPDATE stores, and return the equals signs that assign."""
         signs = set()
@@ -357,7 +431,12 @@ class Review:
         if kind_of(field) in {"integer", "numeric"} and not self._is_compiled(value):
             for each in set(scope.terms(value)).difference(scope.leaves(value)):
                 self.computed[each.key] += (float,)
+        for each in scope.leaves(value) if kind_of(field) == "text" else ():
+            if each.kind == "parameter":
+                self.computed[each.key] += (datetime, time, timedelta)
         sources = [] if value.kind == "number" or self._is_compiled(value) else scope.fields(value)
+        if (template := stored_by(field)) and _may_not_fit(value, template, scope):
+            self._stored.append((value, template))
         for source in sources:
             if _needs_conversion(column_field(source), column_field(field)):
                 raise refused(self._sql, f"a value for {field.name} that SQLite would store without converting it")
@@ -390,6 +469,27 @@ def _by_column(operands: list[Node], scope: Scope, *, is_list: bool) -> list[lis
     return [list(column) for column in zip(*rows, strict=False)]
 
 
+def _may_not_fit(value: Node, template: str, scope: Scope) -> bool:
+    """Return whether only the statement can find out if a value fits the column that has this template."""
+    if value.kind == "name" and value.text not in scope.aliases:
+        return any(stored_by(each) != template for each in scope.fields(value))
+    return value.is_operand and value.kind not in _CONSTANT
+
+
+def _drops_rest(chain: Node, scope: Scope) -> bool:
+    """Return whether all operands of a chain can be integers here, although one is none on PostgreSQL."""
+    operands = chain.parts[::2]
+    mixed = [
+        each
+        for each in operands
+        if each.kind in {"call", "case"}
+        and "float" in scope.kinds(each)
+        and any(inner.kinds(branch) == {"integer"} for branch, inner in scope.passed_on(each))
+    ]
+    has_float = any("float" in scope.kinds(each) for each in operands if each not in mixed)
+    return not has_float and (bool(mixed) or WHOLE in scope.fields(chain))
+
+
 def _is_column(node: Node, scope: Scope) -> bool:
     return node.kind == "name" and node.text not in scope.aliases
 
@@ -408,11 +508,11 @@ def _places(node: Node, scope: Scope) -> int | None:
 
 def _has_inexact_constant(chain: Node, scope: Scope) -> bool:
     """Return whether PostgreSQL computes a chain in decimals, with a constant that no float equals, such as 0.1."""
-    constants = [
-        each.text for each in chain.parts if re.fullmatch(r"-?\d*\.\d+", each.text) and each.kind == "number"
-    ]
-    kinds = {kind for each in chain.parts[::2] if each.kind != "number" for kind in scope.kinds(each)}
-    return kinds == {"integer"} and any(Decimal(each) != float(each) for each in constants)
+    operands = [each.parts[0] if each.kind == "group" and len(each.parts) == 1 else each for each in chain.parts[::2]]
+    constants = [each.text for each in operands if each.kind == "number" and re.fullmatch(r"-?\d*\.\d+", each.text)]
+    others = [whole for whole, each in zip(chain.parts[::2], operands, strict=True) if each.kind != "number"]
+    is_exact = not others or {kind for each in others for kind in scope.kinds(each)} == {"integer"}
+    return is_exact and any(Decimal(each) != float(each) for each in constants)
 
 
 def _begins_frame(nodes: list[Node], place: int) -> bool:

@@ -2,20 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import pairwise
 from typing import Any, Final, TypeAlias
 
-import apsw
 from django.db import models
 
-from ....core.common.interruptions import suppress
-from ....core.exceptions import Error
-from ....core.sqlite.text import folded
-from ...gateway import gateway
 from ..containers import is_array
 from ..expressions.types import BIGINT, type_of_field
-from ..marker import look_up
 from .outline import COMPOUNDS, NOTHING, Node, at, descendants, items, selected
 
 Columns: TypeAlias = Mapping[str, Any]
@@ -33,7 +27,16 @@ _TEXT: Final[Any] = models.TextField(null=True)
 _FLOAT: Final[Any] = models.FloatField(null=True)
 _DATE: Final[Any] = models.DateField(null=True)
 _DATETIME: Final[Any] = models.DateTimeField(null=True)
-_CLOCKS: Final = {"current_date": _DATE, "current_timestamp": _DATETIME, "current_time": models.TimeField()}
+_BOOLEAN: Final[Any] = models.BooleanField(null=True)
+_CONSTANTS: Final = {
+    "current_date": _DATE,
+    "current_timestamp": _DATETIME,
+    "current_time": models.TimeField(),
+    "true": _BOOLEAN,
+    "false": _BOOLEAN,
+}
+_CONDITIONS: Final = frozenset(("=", "<>", "!=", "<", "<=", ">", ">=", "is", "in", "like", "between", "exists"))
+_CLAUSES: Final = frozenset(("select", "from", "where", "by", "having", "set", "values", "returning", "with"))
 _RESULTS: Final = {
     "date": _DATE,
     "date_trunc": _DATETIME,
@@ -52,54 +55,11 @@ _OF_TEXT: Final = frozenset(
 )
 _OF_FIRST: Final = _OF_TEXT | {"first_value", "last_value", "nth_value"}
 """The functions whose result has the type of any argument, and those whose result has the type of the first."""
-_DECLARED: Final[dict[str, Any]] = {
-    **dict.fromkeys(("decimal", "numeric"), models.DecimalField),
-    **dict.fromkeys(("datetime", "timestamp", "timestamptz"), models.DateTimeField),
-    **dict.fromkeys(("bool", "boolean"), models.BooleanField),
-    **dict.fromkeys(("varchar", "text"), models.TextField),
-    "date": models.DateField,
-    "time": models.TimeField,
-    "real": models.FloatField,
-}
-_COLUMNS: Final = """SELECT lower(name), lower(type), "notnull", pk FROM pragma_table_xinfo(?)"""
 
 
 def kind_of(field: Any) -> str:
     """Return the kind of a field's type, as :class:`~..expressions.types.Type` has it, or "array"."""
     return "array" if is_array(field) else type_of_field(field).kind
-
-
-def tables_of(found: Iterable[Any]) -> dict[str, Columns]:
-    """Return the fields of some models, by table."""
-    tables: dict[str, dict[str, Any]] = {}
-    for model in found:
-        fields = {folded(each.column): each for each in model._meta.local_concrete_fields}
-        tables.setdefault(folded(model._meta.db_table.strip('"')), {}).update(fields)
-    return dict(tables)
-
-
-def stored_columns(connection: Any, table: str, declared: Columns, *, is_local: bool) -> Columns:
-    """Return the fields of a table as it is now. A model's field counts only if it still has the column's type.
-
-    A model's table that does not exist yet has fields without a type. With ``is_local``, this node's file decides,
-    which never waits, and is no read of the connection's transaction.
-    """
-    found = {}
-    columns = _local_columns(connection, table) if is_local else look_up(connection, _COLUMNS, table)
-    for name, type_name, is_required, is_key in columns:
-        field = declared.get(name)
-        if field is None or str(field.db_type(connection)).lower() != type_name or field.null == bool(is_required):
-            field_class = _DECLARED.get(type_name.partition("(")[0].strip(), models.Field)
-            field = field_class(name=name, null=not (is_required or is_key), primary_key=bool(is_key))
-        found[name] = field
-    return found or {name: models.Field(name=name, null=True) for name in declared}
-
-
-def _local_columns(connection: Any, table: str) -> list[Any]:
-    # The statement itself reports the node's troubles.
-    with suppress(Error, apsw.Error), gateway(connection.alias).reading() as file:
-        return file.execute(_COLUMNS, (table,)).fetchall()
-    return []
 
 
 class Scope:
@@ -116,10 +76,10 @@ class Scope:
         self.aliases: dict[str, list[tuple[Node, Scope]]] = outer.aliases if outer else {}
         self.inner: dict[Node, Scope] = {}
         nodes = node.parts
+        sources = set(_sources(nodes))
         for place, each in enumerate(nodes):
             alias = at(nodes, place + 1 + (at(nodes, place + 1).word == "as"))
-            is_source = at(nodes, place - 1).word in {"from", "join", ",", "update", "into", "table", "on"}
-            if each.kind in {"name", "call"} and is_source and (columns := find(each.text)):
+            if each in sources and (columns := find(each.text)):
                 self.tables[each.text] = columns
                 self.tables[alias.text if alias.kind == "name" else each.text] = columns
             elif each.is_operand and alias.kind == "name":
@@ -134,8 +94,12 @@ class Scope:
         first, *others = self.results(nodes) or [[]]
         aliases = [each[-1] if len(each) > 1 else NOTHING for each in selected(nodes)][: len(first)]
         named = [(aliases, others)]
+        if at(nodes, 0).word == "values":
+            names = [Node("name", f"column{place + 1}", 0, 0) for place in range(len(first))]
+            named.append((names, [first, *others]))
         for place, each in enumerate(nodes):
-            body = at(nodes, place + 2)
+            rest = nodes[place + 2 : place + 5]
+            body = next((node for node in rest if node.word not in {"not", "materialized"}), NOTHING)
             if each.kind == "call" and at(nodes, place + 1).word == "as" and body in self.inner:
                 named.append((each.parts[0].parts[::2], self.rows(body)))
         for names, rows in named:
@@ -171,10 +135,10 @@ class Scope:
             return [] if node.text.lstrip("-").isdigit() else [_FLOAT]
         if node.kind == "call":
             return self._of_call(node, seen)
-        if node.kind == "chain" and any(each.word == "||" for each in node.parts):
-            return [_TEXT]
-        if node.kind == "chain" and any(each.word == "->>" for each in node.parts):
-            return []
+        if node.kind == "chain" and (operators := {each.word for each in node.parts} & {"||", "->>"}):
+            return [_TEXT] if "||" in operators else []
+        if _is_condition(node):
+            return [_BOOLEAN]
         return [field for each, scope in self.passed_on(node) for field in scope.fields(each, seen)]
 
     def _of_call(self, call: Node, seen: frozenset[str]) -> list[Any]:
@@ -182,7 +146,7 @@ class Scope:
             return [_RESULTS[call.text]]
         if call.text == "cast":
             return _among([_CAST_RESULTS], cast_target(call).text)
-        rounds = call.text in {"floor", "ceil", "ceiling"}
+        rounds = call.text in {"floor", "ceil", "ceiling", "trunc", "sign"}
         operands = self.inner.get(call, self).arguments(call) if rounds else self.passed_on(call)
         found = [field for each, scope in operands for field in scope.fields(each, seen)]
         kinds = set(map(kind_of, found))
@@ -216,15 +180,18 @@ class Scope:
         found = (next((each for each in item if each.is_operand), None) for item in items(group.parts, "order"))
         return [(each, self.inner.get(group, self)) for each in found if each is not None]
 
-    def leaves(self, node: Node) -> list[Node]:
-        """Return the constants and parameters that can be an operand's value."""
+    def leaves(self, node: Node, seen: frozenset[str] = frozenset()) -> list[Node]:
+        """Return the constants and parameters that can be an operand's value. ``seen`` are aliases to pass over."""
+        if node.kind == "name" and node.text not in seen and self._in_tables(node) is None:
+            named = self.aliases.get(node.text, ())
+            return [leaf for each, scope in named for leaf in scope.leaves(each, seen | {node.text})]
         if node.kind in {"parameter", "string", "number"}:
             return [node]
         if node.kind in {"chain", "signed"} or (
             node.kind == "call" and node.text not in _PASSING_ON - {"lag", "lead"}
         ):
             return []
-        return [leaf for each, scope in self.passed_on(node) for leaf in scope.leaves(each)]
+        return [leaf for each, scope in self.passed_on(node) for leaf in scope.leaves(each, seen)]
 
     def terms(self, node: Node) -> list[Node]:
         """Return the parameters from which an operand's value is computed, or which can be that value."""
@@ -232,7 +199,8 @@ class Scope:
             return [node]
         return [term for each, scope in self.passed_on(node) for term in scope.terms(each)]
 
-    def _named(self, node: Node, seen: frozenset[str]) -> list[Any]:
+    def _in_tables(self, node: Node) -> list[Any] | None:
+        """Return the fields that a name has in the nearest tables, or None if it is no table's column."""
         name = node.text
         scope: Scope | None = self
         while scope is not None:
@@ -241,9 +209,32 @@ class Scope:
             if not node.qualifier and (found := _among(scope.tables.values(), name)):
                 return found
             scope = scope.outer
+        return None
+
+    def _named(self, node: Node, seen: frozenset[str]) -> list[Any]:
+        name = node.text
+        if (found := self._in_tables(node)) is not None:
+            return found
         if name in self.aliases and name not in seen:
             return [field for each, scope in self.aliases[name] for field in scope.fields(each, seen | {name})]
-        return [_CLOCKS[name]] if name in _CLOCKS else _among(self.everywhere.values(), name)
+        return [_CONSTANTS[name]] if name in _CONSTANTS else _among(self.everywhere.values(), name)
+
+
+def _sources(nodes: list[Node]) -> Iterator[Node]:
+    """Yield the nodes that stand where a table's name can."""
+    clause = ""
+    for before, node in pairwise(nodes):
+        clause = before.word if before.word in _CLAUSES else clause
+        is_listed = before.word == "," and clause == "from"
+        is_indexed = before.word == "on" and not clause
+        is_source = is_listed or is_indexed or before.word in {"from", "join", "update", "into", "table"}
+        if is_source and node.kind in {"name", "call"}:
+            yield node
+
+
+def _is_condition(node: Node) -> bool:
+    words = {each.word for each in node.parts} if node.kind == "group" and not is_query(node) else set()
+    return "," not in words and not words.isdisjoint(_CONDITIONS)
 
 
 def is_query(node: Node) -> bool:

@@ -8,18 +8,19 @@ from decimal import Decimal
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from django.db import DataError
+from django.db import DataError, models
 from django.utils.dateparse import parse_duration
 from django.utils.duration import duration_microseconds
 
 from ...functions import casts
 from ...functions import json as jsonb
-from ..assignment import assigned, bound
+from ..assignment import assigned, bound, target_of
 from ..containers import computed, stored_array
 from ..expressions.types import column_field
 from .scopes import kind_of
 
 _DECIMAL: Final = re.compile(r"\s*[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?\s*")
+_LIMITED: Final = (models.CharField, models.SlugField, models.EmailField, models.URLField, models.FileField)
 
 
 class Use(NamedTuple):
@@ -27,6 +28,9 @@ class Use(NamedTuple):
 
     field: Any = None
     is_assigned: bool = False
+
+
+NO_USE: Final = Use()
 
 
 def spelled(value: Any, use: Use, connection: Any) -> Any:
@@ -38,11 +42,24 @@ def spelled(value: Any, use: Use, connection: Any) -> Any:
     elif isinstance(value, str):
         value = _parsed(value, kind, field, connection)
     value = _converted(value, kind, use, connection)
+    if use.is_assigned and (kind, type(value)) in {("text", str), ("float", float)}:
+        bound([value])  # it refuses NUL and NaN
     if use.is_assigned and kind in {"numeric", "integer", "text"}:
         value = assigned(field, value, connection)
     if isinstance(value, Decimal):  # a column of an unknown type converts a text by itself
         return value if use.is_assigned and kind == "other" else computed(bound, [value])[0]
     return _by_type(value, connection)
+
+
+def stored_by(field: Any) -> str:
+    """Return the template that fits a computed value into a field's column or raises DataError, if there is one."""
+    column = column_field(field)
+    found = target_of(column)
+    if found.kind in {"integer", "duration"}:
+        return f"pg1_integer({{}}, {found.bits or 64})"
+    if found.kind == "numeric" and column.max_digits is not None:
+        return f"pg1_decimal_store({{}}, {column.max_digits}, {column.decimal_places})"
+    return f"pg1_varchar({{}}, {column.max_length})" if type(column) in _LIMITED and column.max_length else ""
 
 
 def _number(text: str, kind: str, use: Use) -> Any:
@@ -78,6 +95,8 @@ def _converted(value: Any, kind: str, use: Use, connection: Any) -> Any:
     if kind == "date" and isinstance(value, datetime):
         moment = datetime.fromisoformat(connection.ops.adapt_datetimefield_value(value))
         return moment.date() if use.is_assigned or moment.time() == time() else moment
+    if kind == "time" and isinstance(value, datetime):
+        return datetime.fromisoformat(connection.ops.adapt_datetimefield_value(value)).time()
     if kind == "text" and isinstance(value, UUID | Decimal | bool):
         return str(value).lower() if isinstance(value, bool) else str(value)
     if kind == "array" and isinstance(value, list):
