@@ -8,6 +8,7 @@ A request goes through these files::
     parsing        parameters, statements and their values; which statements only read
     statements     which SQL a client may run
     tables         which tables a client may use, and a model of the database that has only those
+    key_actions    which writes reach other tables through the triggers that a foreign key's action fires
     sessions       how new a read must be; session tokens
     workers        the processes in which clients' SQL runs under limits of time and memory
     reading        runs SELECTs in a worker

@@ -14,6 +14,7 @@ from ..backend.gateway import DatabaseFile, SQLiteConnection
 from ..backend.web.http_tables import AllowedTables
 from ..core.sqlite.sql import pragmas
 from ..core.sqlite.text import CONTROL, folded, tokens, traits
+from .key_actions import Change
 from .limits import Refused
 from .tables import (
     OURS,
@@ -21,6 +22,7 @@ from .tables import (
     ROW_PRAGMAS,
     Model,
     Schema,
+    adopted_tables,
     for_model,
     model_of,
     needs_permission,
@@ -60,6 +62,7 @@ _OF_A_TABLE: Final = frozenset(
     }
 )
 """Actions whose second argument is a table."""
+_EVENTS: Final = {apsw.SQLITE_DELETE: "delete", apsw.SQLITE_INSERT: "insert", apsw.SQLITE_UPDATE: "update"}
 _SILENT: Final = frozenset({apsw.SQLITE_SELECT, apsw.SQLITE_RECURSIVE, apsw.SQLITE_ANALYZE})
 _FUNCTIONS: Final = frozenset({"fts3_tokenizer", "load_extension", "sqlite_log"})
 """Functions that reach beyond the database."""
@@ -72,13 +75,16 @@ class Rules:
 
     ``refusal`` describes a forbidden action, or is None. A client that is ``limited`` to some tables may do less. If
     the text of a ``write`` is given, the package's own triggers may do anything. SQLite reports a common table
-    expression as it reports a trigger, so the text must use no such name.
+    expression as it reports a trigger, so the text must use no such name. ``changes`` has what the statement and its
+    triggers do to tables, and ``altered`` the table of an ALTER TABLE.
     """
 
     def __init__(self, *, limited: bool = False, write: str | None = None) -> None:
         self._limited = limited
         self._trusted = () if write is None or any(prefix in write.lower() for prefix in OURS) else OURS
         self.refusal: str | None = None
+        self.changes: set[Change] = set()
+        self.altered: set[str] = set()
 
     def __call__(
         self, action: int, first: str | None, second: str | None, schema: str | None, within: str | None
@@ -86,6 +92,10 @@ class Rules:
         if within is not None and within.startswith(self._trusted):
             return apsw.SQLITE_OK
         name = (first or "").lower()
+        if action in _EVENTS:
+            self.changes.add((folded(first or ""), _EVENTS[action]))
+        elif action == apsw.SQLITE_ALTER_TABLE:
+            self.altered.add(folded(second or ""))
         if self.refusal is None and self._limited:
             self.refusal = _fault_if_limited(action, name)
         if self.refusal is None:
@@ -218,8 +228,12 @@ def check(model: Model, sql: str, *, defines: bool = False) -> Checked:
                 _check_limited_change(model, sql)
             with _only_allowed_tables(model):
                 _execute(model.connection, for_model(sql, model.allowed), rules, runs=True)
+                model.refuse_key_actions(sql, rules.changes)  # DROP TABLE deletes the rows first
+                if any(folded(token.text) in {"references", "to"} for token in tokens(sql)):
+                    model.refuse_new_ways(rules.altered)
         else:
             _execute(model.connection, sql, rules, runs=False)
+            model.refuse_key_actions(sql, rules.changes)
     except Refused as refusal:
         return Checked(refusal)
     except apsw.NoMemError as error:
@@ -282,8 +296,8 @@ def _only_allowed_tables(model: Model) -> Iterator[None]:
         yield
         new = sorted(model.tables() - before, key=len)  # a virtual table comes before its shadow tables
         model.refuse(new)
-        if new and f"{new[0]}_segdir" in new:  # FTS3 does not create these two, but uses and drops them
-            model.refuse([f"{new[0]}_stat", f"{new[0]}_docsize"])
+        model.refuse(adopted_tables(new[0], new) if new else [])
+        model.refuse_new_ways(new)
         if new and not model.allowed.allows(new[0]):
             raise not_allowed(new[0])
     except Refused:

@@ -7,7 +7,7 @@ could not decide this: SQLite does not ask it about the columns of a `USING` joi
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
@@ -15,9 +15,11 @@ from typing import Any, Final, NamedTuple
 import apsw
 
 from ..backend.gateway import PREFIX, DatabaseFile, SQLiteConnection
+from ..backend.gateway.files import tables_made_by
 from ..backend.web.http_tables import SETTING, AllowedTables
 from ..core.sqlite.sql import pragmas
 from ..core.sqlite.text import folded, names, renamed
+from .key_actions import Change, KeyActions, read_actions
 from .limits import Refused
 
 OURS: Final = (PREFIX, PREFIX.lstrip("_"))
@@ -48,10 +50,14 @@ class Definition(NamedTuple):
 
 
 class Schema(NamedTuple):
-    """A database's definitions, in the order of their creation, and the tables that a client is allowed."""
+    """A database's definitions, in the order of their creation, and the tables that a client is allowed.
+
+    ``actions`` are those of the foreign keys, if they can matter for that client.
+    """
 
     definitions: tuple[Definition, ...]
     allowed: AllowedTables
+    actions: frozenset[tuple[Change, Change]]
 
     @classmethod
     def read(cls, connection: SQLiteConnection, allowed: AllowedTables) -> Schema:
@@ -60,8 +66,8 @@ class Schema(NamedTuple):
             "SELECT iif(type = 'table' AND ifnull(rootpage, 0) = 0, 'virtual', type), name, tbl_name, sql"
             " FROM main.sqlite_schema WHERE sql IS NOT NULL ORDER BY rowid"
         )
-        found = (Definition(kind, folded(name), folded(table), sql) for kind, name, table, sql in rows)
-        return cls(tuple(found), allowed)
+        found = tuple(Definition(kind, folded(name), folded(table), sql) for kind, name, table, sql in rows)
+        return cls(found, allowed, read_actions(connection) if allowed.limited and _triggers(found) else frozenset())
 
     def excluded(self) -> dict[str, str]:
         """Return the names that the client may not use, each with the name that is the reason."""
@@ -81,14 +87,14 @@ class Schema(NamedTuple):
 
     def _depending_on(self, excluded: Mapping[str, str]) -> dict[str, str]:
         """Return the further names that would show the content of ``excluded`` ones, each with its reason."""
-        virtual = [each.name for each in self.definitions if each.kind == "virtual"]
+        virtual = [each for each in self.definitions if each.kind == "virtual"]
         found = {}
         for each in self.definitions:
             if each.name in excluded or each.kind == "trigger":
                 continue
             sources = {each.table}
             if each.kind == "table":
-                sources |= {owner for owner in virtual if each.name.startswith(f"{owner}_")}
+                sources |= {owner.name for owner in virtual if _is_shadow(each.name, owner)}
             if each.kind in {"view", "virtual"}:
                 sources |= names(each.sql)
             if each.kind == "virtual":
@@ -98,6 +104,35 @@ class Schema(NamedTuple):
         return found
 
 
+def _triggers(definitions: Iterable[Definition]) -> list[tuple[str, str]]:
+    """Return the table and the definition of each trigger that is not the package's own."""
+    triggers = (each for each in definitions if each.kind == "trigger")
+    return [(each.table, each.sql) for each in triggers if not each.name.startswith(OURS)]
+
+
+def _is_shadow(table: str, virtual: Definition) -> bool:
+    """Return whether a table may hold the content of a virtual one."""
+    if not table.startswith(f"{virtual.name}_"):
+        return False
+    shadows = _shadows_of(virtual)
+    return shadows is None or table in shadows
+
+
+@lru_cache(maxsize=256)
+def _shadows_of(virtual: Definition) -> frozenset[str] | None:
+    """Return the tables that SQLite keeps for a virtual one, or None if it cannot create that by itself."""
+    try:
+        made = set(map(folded, tables_made_by(virtual.sql)))
+    except apsw.Error:
+        return None
+    return frozenset(made.union(adopted_tables(virtual.name, made)))
+
+
+def adopted_tables(virtual: str, made: Collection[str]) -> list[str]:
+    """Return the tables that FTS3 uses and drops, although it may not have ``made`` them."""
+    return [f"{virtual}_stat", f"{virtual}_docsize"] if f"{virtual}_segdir" in made else []
+
+
 def unquoted_names(definition: str, tables: Iterable[str]) -> set[str]:
     """Return the ``tables`` that a virtual table may name by several tokens, as in `content=api-keys`."""
     text = folded(definition)
@@ -105,11 +140,16 @@ def unquoted_names(definition: str, tables: Iterable[str]) -> set[str]:
 
 
 class Model(NamedTuple):
-    """A database in memory, without rows, that lacks the ``excluded`` names. It belongs to one worker process."""
+    """A database in memory, without rows, that lacks the ``excluded`` names. It belongs to one worker process.
+
+    ``replacing`` has the tables whose rows a write may replace although its own text does not say so.
+    """
 
     connection: SQLiteConnection
     allowed: AllowedTables
     excluded: Mapping[str, str]
+    key_actions: KeyActions
+    replacing: frozenset[str]
 
     def refuse(self, used: Iterable[str]) -> None:
         """Raise Refused if one of the names, which are in lower case, is excluded."""
@@ -117,10 +157,29 @@ class Model(NamedTuple):
             if name in self.excluded or name.startswith(OURS):
                 raise not_allowed(self.excluded.get(name, name))
 
+    def refuse_key_actions(self, sql: str, changes: Collection[Change]) -> None:
+        """Raise Refused if a foreign key's action on one of a statement's changes can reach an excluded table."""
+        refused = self.key_actions.refused
+        for table, event in sorted(changes) if refused else ():
+            reason = refused.get((table, event))
+            if (table, "delete") in refused and (table in self.replacing or "replace" in names(sql)):
+                reason = refused[table, "delete"]
+            if reason is not None:
+                raise not_allowed(reason)
+
+    def refuse_new_ways(self, tables: Iterable[str]) -> None:
+        """Raise Refused if a new name or foreign key of one of the tables may let an action reach an excluded one."""
+        if involved := self.key_actions.involved.keys() & tables:
+            raise not_allowed(self.key_actions.involved[min(involved)])
+
     def tables(self) -> set[str]:
         """Return the names of the model's tables and views, in lower case."""
-        rows = self.connection.execute("SELECT name FROM sqlite_schema WHERE type IN ('table', 'view')")
-        return {folded(str(name)) for (name,) in rows}
+        return _tables_of(self.connection)
+
+
+def _tables_of(connection: SQLiteConnection) -> set[str]:
+    rows = connection.execute("SELECT name FROM sqlite_schema WHERE type IN ('table', 'view')")
+    return {folded(str(name)) for (name,) in rows}
 
 
 @lru_cache(maxsize=2)  # for limited clients, and for the others
@@ -137,10 +196,19 @@ def model_of(file: DatabaseFile, schema: Schema) -> Model:
         if not each.name.startswith(OURS) and each.table not in excluded:
             with suppress(apsw.Error):  # a virtual table has made its own tables already
                 connection.execute(for_model(each.sql, schema.allowed))
-    model = Model(connection, schema.allowed, excluded)
-    for shadow in model.tables():  # they are allowed with their virtual table
+    for shadow in _tables_of(connection):  # they are allowed with their virtual table
         excluded.pop(shadow, None)
-    return model
+    triggers = _triggers(schema.definitions) if schema.allowed.limited else []
+    key_actions = KeyActions.of(schema.actions, triggers, excluded)
+    return Model(connection, schema.allowed, excluded, key_actions, _replacing(schema, key_actions))
+
+
+def _replacing(schema: Schema, key_actions: KeyActions) -> frozenset[str]:
+    """Return the tables for which a definition may say REPLACE. A trigger passes that on to those that it fires."""
+    saying = [each for each in schema.definitions if key_actions.refused and "replace" in names(each.sql)]
+    if _triggers(saying):
+        return frozenset(table for table, _ in key_actions.refused)
+    return frozenset(each.table for each in saying)
 
 
 def _is_built_in(empty: SQLiteConnection, name: str) -> bool:

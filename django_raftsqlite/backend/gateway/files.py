@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, closing
 from pathlib import Path
 from typing import NamedTuple
 
@@ -13,6 +13,13 @@ from ...core.sqlite.determinism.connections import SQLiteConnection, open_reader
 from ...core.sqlite.determinism.functions import Registrar, register
 from ...core.sqlite.file.overlay import open_overlay
 from ...core.sqlite.free_space import best_place
+
+
+def tables_made_by(definition: str) -> list[str]:
+    """Return the names that a definition adds to an empty database with only SQLite's modules. Raises apsw.Error."""
+    with forking.opening, closing(SQLiteConnection(":memory:")) as empty:
+        empty.execute(definition)
+        return [str(name) for (name,) in empty.execute("SELECT name FROM sqlite_schema")]
 
 
 class DatabaseFile(NamedTuple):

@@ -118,6 +118,7 @@ def limited(client: Client, node_config: NodeConfig, tmp_path: Path) -> Iterator
     assert not [result for result in client.execute(*SCHEMA) if "error" in result]
     yield permitted(node_config, tmp_path, "query", "execute", "backup", "load")
     client.execute(*(f"DROP TABLE {name}" for name in ("open_words", "open_of_view", "open_index", "search")))
+    client.execute(*(f"DROP TABLE IF EXISTS {name}" for name in ("open_child", "open_mid", "hidden")))
 
 
 def content(client: Client) -> list[Any]:
@@ -249,16 +250,100 @@ def test_a_failed_schema_change_stops_no_later_statement(limited: Client, failin
     assert ["error" in result for result in results] == [False, True, False, True]
 
 
-def test_the_action_of_a_foreign_key_fires_triggers(limited: Client, client: Client) -> None:
-    client.execute(
-        "CREATE TABLE open_parent(id INTEGER PRIMARY KEY)",
-        "CREATE TABLE open_child(id REFERENCES open_parent ON DELETE CASCADE)",
-        f"CREATE TRIGGER deleted AFTER DELETE ON open_child {COPIES}",
-    )
-    limited.execute(
-        "INSERT INTO open_parent VALUES(1)", "INSERT INTO open_child VALUES(1)", "DELETE FROM open_parent"
-    )
-    assert client.rows("SELECT count(*) FROM copy") == [[1]]
+PARENT = "CREATE TABLE open_parent(id INTEGER PRIMARY KEY, n); INSERT INTO open_parent VALUES(1, 1)"
+DELETE = "DELETE FROM open_parent"
+DELETED = f"CREATE TRIGGER deleted AFTER DELETE ON open_child {COPIES}"
+UPDATED = f"CREATE TRIGGER updated AFTER UPDATE ON main.open_child {COPIES}"
+
+
+def child(name: str = "open_child", key: str = "open_parent ON DELETE CASCADE") -> str:
+    return f"CREATE TABLE {name}(id UNIQUE REFERENCES {key}); INSERT INTO {name} VALUES(1)"
+
+
+def define(client: Client, *definitions: str) -> None:
+    assert not [result for result in client.execute(*definitions) if "error" in result]
+
+
+CHAIN = [child("open_mid"), child(key="open_mid(id) ON DELETE CASCADE"), DELETED]
+ACTIONS = [
+    ([child(), DELETED], [DELETE]),
+    ([child(), DELETED], ["DROP TABLE open_parent"]),
+    ([child(), DELETED], ["REPLACE INTO open_parent VALUES(1, 2)"]),
+    ([child(key="Open_Parent ON DELETE SET NULL"), UPDATED], [DELETE]),
+    ([child(key="open_parent ON UPDATE CASCADE"), UPDATED], ["UPDATE open_parent SET id = 2"]),
+    ([child("hidden"), child(key="hidden(id) ON DELETE CASCADE"), DELETED], [DELETE]),
+    (CHAIN, ["DROP TABLE open_mid; INSERT INTO copy VALUES('no id', 1)", DELETE]),
+    (
+        [child(), DELETED, "CREATE TRIGGER g INSERT ON copy BEGIN REPLACE INTO open_parent VALUES(1, 2); END"],
+        ["INSERT INTO copy(word) VALUES(1)"],
+    ),
+    (
+        [child(), "CREATE TRIGGER g DELETE ON open_child BEGIN INSERT INTO open_log VALUES(1); END"],
+        [DELETE],
+    ),
+    (
+        [
+            child(key="open_parent ON DELETE SET NULL"),
+            "CREATE TRIGGER g UPDATE ON open_child WHEN (SELECT 1 FROM open_outer) BEGIN SELECT 1; END",
+        ],
+        [DELETE],
+    ),
+    (
+        [child(key="open_parent"), DELETED],
+        ["ALTER TABLE open_child ADD up DEFAULT NULL REFERENCES copy ON DELETE CASCADE", "DELETE FROM copy"],
+    ),
+    (
+        ["CREATE TABLE open_child(id REFERENCES open_mid(id) ON DELETE CASCADE)", DELETED],
+        [child("open_mid"), DELETE],
+    ),
+]
+
+
+@pytest.mark.parametrize("path", ["execute", "execute?queue&wait"])
+@pytest.mark.parametrize(("definitions", "request_"), ACTIONS)
+def test_the_action_of_a_foreign_key_fires_no_trigger_that_uses_another_table(
+    limited: Client, client: Client, definitions: list[str], request_: list[str], path: str
+) -> None:
+    define(client, PARENT, *definitions)
+    before = content(client)
+    require_refusal(limited.post(f"/db/{path}", *request_).body, "vault", request_[0])
+    assert content(client) == before
+
+
+def test_an_action_fires_no_trigger_of_another_table_whatever_its_parent_is_called(
+    limited: Client, client: Client
+) -> None:
+    copies = "CREATE TRIGGER g DELETE ON hidden BEGIN INSERT INTO copy(word) VALUES(old.id); END"
+    define(client, "DROP TRIGGER fills", PARENT, child("hidden"), copies)
+    for request in ([DELETE], ["ALTER TABLE open_parent RENAME TO open_new", "DELETE FROM open_new"]):
+        require_refusal(limited.post("/db/execute", *request).body, "hidden", request[0])
+    assert client.rows("SELECT * FROM copy") == []
+
+
+def test_an_action_may_fire_triggers_that_use_only_listed_tables(limited: Client, client: Client) -> None:
+    counts = "CREATE TRIGGER g DELETE ON open_child BEGIN INSERT INTO copy(word) VALUES(old.id); END"
+    define(client, PARENT, child(), child("hidden"), counts, UPDATED)
+    define(limited, DELETE)
+    assert client.rows("SELECT word, (SELECT count(*) FROM hidden) FROM copy") == [["1", 0]]
+    define(client, DELETED)
+    define(limited, "INSERT INTO open_parent VALUES(2, 2)", "UPDATE open_parent SET n = 3")
+    define(limited, "ALTER TABLE open_parent ADD m", child("open_new", "open_parent(id)").split(";")[0])
+
+
+@pytest.mark.parametrize("module", ["fts5(a)", "fts4(a)", "fts3(a)", "rtree(a, b, c)"])
+def test_a_virtual_table_hides_only_its_own_tables(
+    client: Client, node_config: NodeConfig, tmp_path: Path, module: str
+) -> None:
+    define(client, f"CREATE VIRTUAL TABLE shop USING {module}", "VACUUM")
+    shadows = client.rows("SELECT name FROM sqlite_schema WHERE type = 'table' AND name GLOB 'shop_*'")
+    define(client, "CREATE TABLE shop_product(a)")
+    shop = permitted(node_config, tmp_path, "query", "execute", "backup", tables=["shop_*"])
+    define(shop, "INSERT INTO shop_product VALUES(1)")
+    assert shadows and shop.rows("SELECT name FROM sqlite_master") == [["shop_product"]]
+    assert b"VALUES(1)" in shop.ask("GET", "/db/backup?fmt=sql&tables=shop_product").body
+    for (name,) in shadows:
+        require_refusal(shop.post("/db/query", f"SELECT * FROM {name}").body, "shop", name)
+    define(client, "DROP TABLE shop")
 
 
 @pytest.mark.parametrize(
