@@ -5,21 +5,14 @@ SQLite's own counters are of no use here, because a Connection spreads its state
 
 from __future__ import annotations
 
-from typing import Final
-
 from ..exceptions import NotSupportedError
-from ..sqlite.determinism.functions import NO_ROW
+from ..sqlite.determinism.functions import NO_ROW, PROVISIONAL
 from ..sqlite.entry import Counts
-
-_PROVISIONAL: Final = (
-    "at read committed, a new row may get another rowid at COMMIT, unless its table has an INTEGER PRIMARY KEY."
-    " Use the primary key, or INSERT ... RETURNING rowid."
-)
 
 
 def provisional_rowid(what: str) -> NotSupportedError:
     """Return the error for a way to read a rowid that its row may not keep."""
-    return NotSupportedError(f"{what} is refused here: {_PROVISIONAL}")
+    return NotSupportedError(f"{what} is refused here: {PROVISIONAL}")
 
 
 class Inserted:
@@ -72,7 +65,7 @@ class Counting:
 
     def continue_from(self, counts: Counts) -> None:
         """Take over the counters of an earlier connection."""
-        self.inserted = Inserted(counts.rowid) if counts.rowid else None
+        self.inserted = Inserted(counts.rowid, is_provisional=counts.rowid == NO_ROW) if counts.rowid else None
         self.changes = counts.changes
         self.total = counts.total
 
@@ -81,13 +74,15 @@ class Counting:
 
         The last rowid then counts as read by the application, so a revalidation may no longer change that rowid.
         """
-        return Counts(0 if self.inserted is None else self.inserted.observe(), self.changes, self.total)
-
-    def to_send(self) -> Counts:
-        """Return :meth:`counts` without a provisional rowid, which a later INSERT could report as its own."""
-        counts = self.counts()
-        return counts._replace(rowid=NO_ROW) if self.inserted and self.inserted.is_provisional else counts
+        if self.inserted is not None:
+            self.inserted.observe()
+        return self.peek()
 
     def peek(self) -> Counts:
-        """Return the current counters, for a statement that is not known to read them."""
-        return Counts(0 if self.inserted is None else self.inserted.rowid, self.changes, self.total)
+        """Return the current counters, for a statement that is not known to read them.
+
+        They lack a provisional rowid, which the statement could read, or an INSERT could report as its own.
+        """
+        if (inserted := self.inserted) is None:
+            return Counts(0, self.changes, self.total)
+        return Counts(NO_ROW if inserted.is_provisional else inserted.rowid, self.changes, self.total)

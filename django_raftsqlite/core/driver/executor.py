@@ -28,6 +28,7 @@ from ..node.api import LeaseLost, LockTimeouts, Moved, NeedsDryRun, Node
 from ..node.messages.locks import Access
 from ..sqlite.determinism.capabilities import c_functions_of_statement
 from ..sqlite.determinism.connections import SQLiteConnection
+from ..sqlite.determinism.functions import NO_ROW
 from ..sqlite.entry import Base, Counts, Fence, Parameters, Result, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.sql import pragmas
@@ -207,8 +208,8 @@ class Executor:
 
     def _with_hidden_counting(self, transaction: Transaction, sql: str, classified: Classified) -> Classified:
         """Mark a transaction's read as counting if it may read the counters through a view."""
-        if transaction.has_written:
-            self._readers.check_schema()
+        if transaction.is_writing or classified.for_update or transaction.policy.reads_take_lock:
+            self._readers.check_schema()  # since a dry run has only the counters that are sent
         schema = self._readers.schema()
         if transaction.defines_counting or transaction.schema_words & {"view", "rename"}:
             is_counting = transaction.defines_counting or schema.views_count
@@ -472,13 +473,13 @@ class Executor:
                 continue
             if classified.keyword in DEFINING:
                 self._readers.forget_schema()
-            return self._written(result, classified, self._inserted_by(sql, result, schema))
+            return self._written(result, classified, self._inserted_by(sql, result))
 
-    def _inserted_by(self, sql: str, result: Result, schema: Schema) -> Inserted | None:
+    def _inserted_by(self, sql: str, result: Result) -> Inserted | None:
         """Return the rowid of a write in autocommit mode. Whether it was near row locks must make no difference."""
         if result.lastrowid is None:
             return None
-        is_provisional = self.read_committed and schema.hides_rowid.get(self._idle_reader, sql)
+        is_provisional = self.read_committed and self._readers.schema().hides_rowid.get(self._idle_reader, sql)
         return Inserted(result.lastrowid, is_provisional=is_provisional)
 
     def _with_log_time(self, sql: str, classified: Classified, deadline: Deadline) -> str:
@@ -581,7 +582,7 @@ class Executor:
 
     def _counts(self, classified: Classified) -> Counts | None:
         """Return the counters behind ``last_insert_rowid()`` and ``changes()``, if a statement needs them."""
-        return self.counting.to_send() if classified.counting else None
+        return self.counting.counts() if classified.counting else None
 
     def _count_failure(self, classified: Classified) -> None:
         if classified.dml:
@@ -632,7 +633,8 @@ class Executor:
 
     def _count_local(self, reader: Reader, classified: Classified) -> int:
         if classified.dml:
-            inserted = Inserted(reader.connection.last_insert_rowid()) if classified.insert else None
+            rowid = reader.connection.last_insert_rowid()
+            inserted = Inserted(rowid, is_provisional=rowid == NO_ROW) if classified.insert else None
             self.counting.wrote(reader.connection.changes(), inserted)
         return self.counting.changes
 

@@ -18,7 +18,10 @@ _READING = QUERIES | {"CREATE"}
 
 
 def refuse_last_rowid(readers: Readers, sql: str, classified: Classified) -> None:
-    """Raise NotSupportedError if a statement calls `last_insert_rowid()`, itself or in a view."""
+    """Raise NotSupportedError if a statement calls `last_insert_rowid()`, itself or in a known view.
+
+    The cached schema may lack the view. Then the function itself refuses, while the statement runs.
+    """
     if classified.counting or readers.current().private or readers.schema().views_count:
         actions = _actions(readers, sql, classified)
         if "last_insert_rowid" in (counters_called(sql) if actions is None else actions.functions):
@@ -29,10 +32,12 @@ def refuse_new_rowids(readers: Readers, transaction: Transaction, sql: str, clas
     """Raise NotSupportedError if a statement reads the rowids of a table to which its transaction has added rows."""
     if not transaction.provisional_rowids or transaction.schema_words:
         return  # after a change of the schema, nobody else can write before COMMIT
+    if classified.selects:  # a write; the executor has done this for a read
+        readers.check_schema()
     if not (may_name_rowid(sql) or readers.schema().views_name_rowids):
         return
     actions = None if classified.insert and not classified.selects else _actions(readers, sql, classified)
-    if actions is not None and (tables := actions.rowids & {each.lower() for each in transaction.provisional_rowids}):
+    if actions is not None and (tables := actions.rowids & transaction.provisional_rowids):
         raise provisional_rowid(f"{min(tables)}.rowid")
 
 

@@ -147,6 +147,7 @@ class AccessSet(NamedTuple):
     - ``unrepeatable`` says why the statement might give another result although its locks were held.
     - ``escalated`` means that the statement has locked tables only because nobody asked for its many rows.
     - ``hides_rowid`` means that its table has a rowid beside the primary key, which a replay may choose anew.
+    - ``provisional`` has all tables whose new rows may thus get other rowids, also those that a trigger has filled.
     """
 
     locks: Sequence[RowLock] = ()
@@ -159,6 +160,7 @@ class AccessSet(NamedTuple):
     unrepeatable: str = ""
     escalated: bool = False
     hides_rowid: bool = False
+    provisional: Sequence[str] = ()
 
 
 @dataclass(slots=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache, wraps
-from itertools import dropwhile, islice
+from itertools import dropwhile, islice, pairwise
 from string import ascii_uppercase
 from typing import NamedTuple, TypeVar
 
@@ -34,7 +34,7 @@ _NOT_CODE = re.compile(
 
 _REPLACE = re.compile(r"\b(REPLACE\s+INTO|(UPDATE\s+OR|ON\s+CONFLICT)\s+REPLACE)\b", re.IGNORECASE)
 ONE_ROW = re.compile(r"INSERT INTO [^()]+\([^()]+\) VALUES \([^()]+\)(?: RETURNING [^()]+)?")
-ROWID = re.compile(r"\b(?:rowid|_rowid_|oid)\b", re.IGNORECASE)
+_ROWID = re.compile(r"\b(?:rowid|_rowid_|oid)\b", re.IGNORECASE)
 _ASCII_LOWER = str.maketrans(ascii_uppercase, ascii_uppercase.lower())
 
 DML = frozenset({"INSERT", "REPLACE", "UPDATE", "DELETE"})
@@ -177,7 +177,21 @@ def replaces(sql: str) -> bool:
 @cached_if_short(2048)
 def may_name_rowid(sql: str) -> bool:
     """Return whether a text has one of the rowid's names, which may also be a column's."""
-    return ROWID.search(sql) is not None
+    return _ROWID.search(sql) is not None
+
+
+def rowid_names_kept(sql: str) -> set[str]:
+    """Return the rowid's names that a write may assign, or an INSERT may return. The result may have too many."""
+    clauses = {"SELECT": False, "VALUES": False, "WHERE": False, "SET": True, "RETURNING": traits(sql).insert}
+    outer = dict(outer_tokens(sql))
+    found = set()
+    is_kept = True
+    for start, token in located_tokens(sql):
+        if start in outer and token.text.isascii():
+            is_kept = clauses.get(token.text.upper(), is_kept)
+        if is_kept and _ROWID.fullmatch(token.name):
+            found.add(folded(token.name))
+    return found
 
 
 def has_keyword(sql: str, keyword: str) -> bool:
@@ -218,6 +232,15 @@ def _verb(sql: str) -> str:
     if verb != "WITH":
         return verb
     return next((token.text.upper() for _, token in outer_tokens(sql) if token.text.upper() in QUERIES), verb)
+
+
+def hides_its_verb(sql: str) -> bool:
+    """Return whether a write has a common table expression whose name :func:`traits` takes for the verb."""
+    words = (token.text.upper() for _, token in outer_tokens(sql) if token.text != ";")
+    if next(words, "") != "WITH":
+        return False
+    verbs = [(before, word) for before, word in pairwise(["WITH", *words]) if word in QUERIES]
+    return next((place > 0 and word in DML for place, (before, word) in enumerate(verbs) if before == ")"), False)
 
 
 def quoted(name: str) -> str:

@@ -18,7 +18,7 @@ ODD_NAMES = ("price€", "मूल्य", "cafe\u0301", "a\u00a0b")
 
 _ITEM = "CREATE TABLE item (id INTEGER PRIMARY KEY, name UNIQUE{}, n CHECK (n IS NOT 13))"
 _LOG = "CREATE TABLE log (a, b DEFAULT ({}))"
-_PART = "CREATE TABLE part (id INTEGER PRIMARY KEY, item REFERENCES item ON DELETE CASCADE)"
+_PART = "CREATE TABLE Ämter (id INTEGER PRIMARY KEY, item REFERENCES item ON DELETE CASCADE)"
 _KEYED = "CREATE TABLE keyed (name TEXT PRIMARY KEY, n){}"
 SEARCH = Sql("CREATE VIRTUAL TABLE found USING fts5(text, locale=1)")
 
@@ -29,6 +29,8 @@ _PHYSICAL = (
     "(SELECT file FROM pragma_database_list)",
     "(SELECT * FROM 'pragma_page_count')",
     "(SELECT max(rootpage) FROM sqlite_schema)",
+    "(SELECT count(*) FROM (SELECT 2 AS pageno) JOIN dbstat USING (pageno))",
+    "(SELECT count(*) FROM (SELECT 2 AS rootpage) NATURAL JOIN sqlite_schema)",
     "fts5_locale('de', 'Haus')",
 )
 _LOOKALIKES = ("'changes()'", "'OR FAIL'", "x'ff00'", "'dbstat' /* fts5_locale( */", "NULL")
@@ -61,12 +63,13 @@ class Grammar:
             Sql(_ITEM.format(" ON CONFLICT FAIL" * fails), fails),
             Sql(_LOG.format(self._random.choice(_COUNTERS) if counts else 0), counts),
             Sql(_PART),
+            Sql("CREATE INDEX by_item ON Ämter (item)"),
             Sql("CREATE TABLE aside (a)"),
             Sql(_KEYED.format(self._random.choice(["", "", " WITHOUT ROWID"]))),
             *[SEARCH] * self.has_search,
             *[Sql("CREATE VIRTUAL TABLE pages USING dbstat")] * self._chance(0.3),
             Sql("INSERT OR ABORT INTO item VALUES (1, 1, 1), (2, 2, 2), (3, 3, 3)"),
-            Sql("INSERT INTO part VALUES (1, 1), (2, 2)"),
+            Sql("INSERT INTO Ämter VALUES (1, 1), (2, 2)"),
         ]
 
     def _value(self, *, is_stored: bool) -> Sql:
@@ -120,7 +123,7 @@ _WRITES = (
     "UPDATE item SET n = {i} WHERE id >= {j} RETURNING id",
     "UPDATE item SET n = {value} WHERE id = {j}",
     "DELETE FROM item WHERE id = {i}",
-    "INSERT INTO part (item) VALUES ({i})",
+    "INSERT INTO Ämter (item) VALUES ({i})",
     "INSERT{conflict} INTO keyed (name, n) VALUES ({i}, 0), ({j}, 1)",
     "UPDATE keyed SET n = {value} WHERE name = {i}",
     "INSERT INTO log (a) VALUES ({value})",
@@ -144,7 +147,7 @@ _READS = (
 _DEFINITIONS = (
     "CREATE TRIGGER {name} AFTER INSERT ON item BEGIN INSERT INTO log (a, b) VALUES ({value}, new.name); END",
     "CREATE TRIGGER {name} BEFORE UPDATE ON item WHEN old.id = {i} BEGIN INSERT INTO log VALUES ({value}, 3); END",
-    "CREATE TRIGGER {name} AFTER DELETE ON part BEGIN INSERT INTO log (a, b) VALUES ({value}, 4); END",
+    "CREATE TRIGGER {name} AFTER DELETE ON Ämter BEGIN INSERT INTO log (a, b) VALUES ({value}, 4); END",
     "CREATE TRIGGER {name} BEFORE INSERT ON log WHEN new.a = {i} BEGIN SELECT RAISE(ABORT, 'no'); END",
     "CREATE TRIGGER {name} BEFORE INSERT ON keyed WHEN new.name = {i} BEGIN SELECT RAISE(IGNORE); END",
     "CREATE VIEW shown AS SELECT {value} AS value",
@@ -169,7 +172,7 @@ _FIRST_USES = (
     ("ALTER TABLE keyed ADD COLUMN {0}", "REPLACE INTO keyed (name, n) VALUES (8, 8) RETURNING *"),
     ("CREATE VIEW {0} AS SELECT 1 AS a", "UPDATE keyed SET n = (SELECT a FROM {0}) WHERE name = {i}"),
     (
-        "CREATE UNIQUE INDEX {0} ON part (item, id)",
-        "INSERT INTO part VALUES (1, 1) ON CONFLICT (item, id) DO NOTHING",
+        "CREATE UNIQUE INDEX {0} ON Ämter (item, id)",
+        "INSERT INTO Ämter VALUES (1, 1) ON CONFLICT (item, id) DO NOTHING",
     ),
 )

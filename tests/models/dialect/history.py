@@ -23,6 +23,11 @@ STEPS = 9
 LAG_SECONDS = 0.01
 """The time for which a member lags, or a row stays locked. Any length must give the same results."""
 
+_NEW_ROWS = (
+    "INSERT INTO {} VALUES ('mine', 0)",
+    "INSERT INTO {} VALUES ('my rowid', 0)",
+    "INSERT INTO {} (name, oid) VALUES ('mine', 0)",
+)
 _OBJECTS = r"""
 SELECT type, name, sql FROM sqlite_schema WHERE name NOT GLOB '*raftsqlite*' AND name NOT GLOB 'sqlite_*'
 AND name NOT GLOB 'found_*' ORDER BY rowid DESC
@@ -240,27 +245,36 @@ class History:
         """Ask for a new row's rowid in a transaction, before whose COMMIT another row is added."""
         if not self._client.read_committed:
             return
-        self._new_table(table := self._grammar.name("keys"), "name TEXT PRIMARY KEY")
+        self._new_table(table := self._grammar.name("keys"), "name TEXT PRIMARY KEY, oid")
         self._has_hidden_rowids = True
+        insert = self._random.choice(_NEW_ROWS).format(table)
+        query = self._random.choice(["", "SELECT last_insert_rowid()", f"SELECT rowid FROM {table}"])
+        if self._random.random() < 0.2:
+            query = f"SELECT rowid FROM {table}"
+            self._as_other(Sql(f"CREATE TABLE {table}_source (id INTEGER PRIMARY KEY)"))
+            self._as_other(Sql(f"CREATE TRIGGER {table}_fill INSERT ON {table}_source BEGIN {insert}; END"))
+            self._catch_up(self._number)
+            insert = f"INSERT INTO {table}_source VALUES (9)"
         self._step(Sql("BEGIN"))
-        cursor = self._client.execute(insert := f"INSERT INTO {table} VALUES ('mine')")
-        query = self._random.choice(["", "SELECT last_insert_rowid()", f"SELECT oid FROM {table}"])
+        cursor = self._client.execute(insert)
         self.lines.append(f"{insert}; {query or 'lastrowid'}")
         rowid = None
         with suppress(dbapi.NotSupportedError):
             rowid = self._client.execute(query).fetchone()[0] if query else cursor.lastrowid
-        self._other.execute(theirs := f"INSERT INTO {table} VALUES ('theirs')")
+        self._other.execute(theirs := f"INSERT INTO {table} VALUES ('theirs', 0)")
         self._plain.run_for_another(theirs)
         self._plain.run(insert)
         self._step(Sql("COMMIT"))
         if rowid is not None:
-            self._require(Sql("the new row's rowid"), rowid, self._plain.rowid)
+            stored = self._plain.connection.execute(f"SELECT rowid FROM {table} WHERE name != 'theirs'").get
+            self._require(Sql("the new row's rowid"), rowid, stored)
 
     def _insert_by_rowid(self) -> None:
         self._new_table(table := self._grammar.name("keys"), "name TEXT PRIMARY KEY")
         self._has_hidden_rowids = True
         insert = f"INSERT INTO {table} ({self._random.choice(['rowid', 'oid'])}, name) VALUES (70, 'a')"
-        for sql in ("BEGIN", insert, "COMMIT", f"SELECT rowid FROM {table}"):
+        move = f"UPDATE {table} SET rowid = {self._random.choice([70, 80])} WHERE name = 'a'"
+        for sql in ("BEGIN", insert, "COMMIT", "BEGIN", move, "COMMIT", f"SELECT rowid FROM {table}"):
             self._step(Sql(sql))
 
     def _write_a_locked_row(self) -> None:
@@ -273,11 +287,13 @@ class History:
         holder.execute(theirs := f'UPDATE "{table}" SET n = n + 1 WHERE id = 1')
         self._plain.run_for_another(theirs)
         self.lines.append(f"{theirs}  -- in another's open transaction")
+        begin = self._random.choice(["", "", "WITH replace AS (VALUES (1)) "])
+        sql = Sql(f"{begin}UPDATE {table} SET n = n * 10 WHERE id = 1", bool(begin))
         with ThreadPoolExecutor(1) as thread:
-            ours = thread.submit(_outcome, self._client, sql := f"UPDATE {table} SET n = n * 10 WHERE id = 1")
+            ours = thread.submit(_outcome, self._client, sql.text)
             wait([ours], LAG_SECONDS)
             holder.execute("COMMIT")
-        self._compare(Sql(sql), *ours.result())
+        self._compare(sql, *ours.result())
 
     def _hide_a_table(self) -> None:
         """Try to commit a temporary table with a real one's name. No other connection may ever see it."""

@@ -43,6 +43,7 @@ class Plain:
         """Run a statement of the client."""
         connection = self.connection
         connection.execute("UPDATE own.numbers SET n = n WHERE n <= ?", (self.changes,))
+        connection.execute("SAVEPOINT flush; RELEASE flush")  # or FTS5's pending writes would set the rowid later
         connection.set_last_insert_rowid(self.rowid)
         outcome = self.run_for_another(sql)
         if not sql.startswith(_DML) or outcome.error == "OperationalError":

@@ -20,7 +20,7 @@ from ...sqlite.dry_run.views import NoView
 from ...sqlite.entry import Counts, NewIds, Parameters, Result, Statement
 from ...sqlite.errors import StatementError
 from ...sqlite.lock_modes import EVERYTHING
-from ...sqlite.text import may_name_rowid, target_table, traits
+from ...sqlite.text import traits
 from ..counting import Inserted
 from ..errors import from_reader, from_statement, rolled_back
 from ..locking import write_set
@@ -210,8 +210,7 @@ class ReadCommittedTransaction(Transaction):
         if result.lastrowid is not None:
             self.inserted = Inserted(result.lastrowid, is_provisional=write.access_set.hides_rowid)
             write.inserted = self.inserted
-            if write.access_set.hides_rowid and not may_name_rowid(write.statement.sql):  # which keeps its rowids
-                self.provisional_rowids.add(target_table(write.statement.sql))
+        self.provisional_rowids.update(write.access_set.provisional)
         self._write_set.add(write)
         self.activity.add_work(max(locked, result.rowcount))
 

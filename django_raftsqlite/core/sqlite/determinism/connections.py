@@ -242,6 +242,8 @@ def _set_up(
         connection.hold_files()
         connection.config(apsw.SQLITE_DBCONFIG_ENABLE_FKEY, 1)
         connection.registry, connection.counters = register(connection, registrars, applies=applies)
+        if not applies:
+            connection.counters.refuse_unknown()
         connection.classified = _shared_classifications.setdefault(registrars, {})
     except BaseException:
         connection.close()

@@ -15,7 +15,7 @@ import apsw
 
 from ...exceptions import OperationalError
 from ..entry import Counts
-from ..errors import POSTGRESQL_MODULES, POSTGRESQL_PREFIXES
+from ..errors import POSTGRESQL_MODULES, POSTGRESQL_PREFIXES, StatementError
 from . import clock
 from .extensions import Extension, Library, SetupResult, install
 from .names import Names, registrations, scan, without_kind
@@ -178,6 +178,11 @@ COUNTING = frozenset({"last_insert_rowid", "changes", "total_changes"})
 NO_ROW = -(1 << 63)
 """The rowid that means "no row was inserted". A row has this rowid only if a statement sets it explicitly."""
 
+PROVISIONAL = (
+    "at read committed, a new row may get another rowid at COMMIT, unless its table has an INTEGER PRIMARY KEY."
+    " Use the primary key, or INSERT ... RETURNING rowid."
+)
+
 _FILL_SINK = """
 WITH RECURSIVE numbers(n) AS (SELECT 1 WHERE ?1 UNION ALL SELECT n + 1 FROM numbers WHERE n < ?1)
 INSERT INTO _raftsqlite_sink SELECT n FROM numbers
@@ -258,6 +263,26 @@ class StatementCounters:
         """Return the rowid of the last inserted row, or None if none was inserted since ``restart(marked=True)``."""
         rowid = self._connection.last_insert_rowid()
         return None if rowid == self._nothing else rowid
+
+    def refuse_unknown(self) -> None:
+        """Let the functions raise StatementError if a statement lacks their values. Apply must not call this.
+
+        That finds the calls which the driver has not foreseen, since its copy of the schema lacked a view.
+        """
+        for read in (self.last_insert_rowid, self.changes, self.total_changes):
+            self._connection.create_scalar_function(read.__name__, partial(self._if_known, read), 0)
+
+    def _if_known(self, read: Callable[[], int]) -> int:
+        if self._nothing is not None and self._changes_baseline is None:  # a dry run, without continue_from()
+            why = "is in a view that was created while this statement began. Run the statement again."
+            raise StatementError(0, f"{read.__name__}() {why}", "unsupported")
+        return read()
+
+    def last_insert_rowid(self) -> int:
+        """Implement `last_insert_rowid()`. Raises StatementError if the rowid is provisional."""
+        if (rowid := self._connection.last_insert_rowid()) == NO_ROW:
+            raise StatementError(0, f"last_insert_rowid() is refused here: {PROVISIONAL}", "unsupported")
+        return rowid
 
     def changes(self) -> int:
         """Implement `changes()`: return the row count of the last completed statement, also within a trigger."""

@@ -232,7 +232,8 @@ def _may_have_skipped_rows(sql: str, table: TableKeys | None, rowcount: int) -> 
     has_clause = ("IGNORE" in upper or "CONFLICT" in upper) and _SKIPPING.search(masked(sql)) is not None
     if kind.verb == "DELETE" or not (has_clause or (table is not None and table.ignores_collisions)):
         return False
-    return not kind.insert or has_keyword(sql, "SELECT") or rowcount <= len(_NEXT_ROW.findall(masked(sql)))
+    is_list = kind.insert and not (has_keyword(sql, "SELECT") or has_keyword(sql, "UNION"))
+    return not is_list or rowcount <= len(_NEXT_ROW.findall(masked(sql)))
 
 
 def _replacing(statement: Statement) -> Statement:

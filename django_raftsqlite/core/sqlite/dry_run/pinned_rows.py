@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from ..entry import AccessSet, Pinned, SQLiteValue
 from ..replay.write_sets import row_hash
 from ..sql.table_keys import TableKeys
-from ..text import ROWID, quoted, replaces, traits
+from ..text import quoted, replaces, traits
 from .touched_rows import TouchedRow, TouchedRows
 
 
@@ -26,6 +26,8 @@ def access_set(
     rows = [row for row in touched.rows if not row.indirect]
     if table is not None and table.hides_rowid:
         locked = locked._replace(hides_rowid=True)
+    if provisional := touched.provisional_tables():
+        locked = locked._replace(provisional=provisional)
     if touched.notices and table is not None and len(touched.notices) == rowcount:
         return locked._replace(pinned=_pinned_insert(table, touched.notices, table.columns[1:]), is_row_local=True)
     if table is not None and not touched.wrote and not rowcount:
@@ -86,18 +88,13 @@ def _why_not_pinned(touched: TouchedRows, rows: list[TouchedRow], rowcount: int)
         return "it wrote to a view or a virtual table"
     if table.has_triggers or table.resolves_by_fail:  # a pinned statement under FAIL would be outside the dialect
         return f"{table.name} has {'triggers' if table.has_triggers else 'ON CONFLICT FAIL'}"
-    if table.hides_rowid and _inserts_by_rowid(table, touched.sql):
+    if touched.keeps_rowids:
         return f"it names the rowid of {table.name}"
     if touched.tables:
         return f"one statement's rows of {table.name} were too many, too large or not known"
     if not rows or len(rows) != rowcount or _has_lost_identities(touched, table, rows):
         return f"a statement replaced rows of {table.name}, or changed their primary keys"
     return ""
-
-
-def _inserts_by_rowid(table: TableKeys, sql: str) -> bool:
-    """Return whether an INSERT uses a name of the rowid that is not the name of a column."""
-    return traits(sql).insert and any(quoted(name.lower()) not in table.columns for name in ROWID.findall(sql))
 
 
 def _has_lost_identities(touched: TouchedRows, table: TableKeys, rows: list[TouchedRow]) -> bool:

@@ -21,7 +21,7 @@ from ..replay.digest import MAX_MEMORY_BYTES
 from ..replay.table_digest import hash_tables, stored_values
 from ..service_tables import DERIVED, IN_COMMIT_ORDER
 from ..sql.table_keys import TableKeys
-from ..text import folded, quoted, target_table, traits
+from ..text import folded, may_name_rowid, quoted, rowid_names_kept, target_table, traits
 
 KeysOf = Callable[[str], TableKeys | None]
 
@@ -80,6 +80,7 @@ class TouchedRows:
     ``rows`` is empty if the rows are too many or cannot be named, and ``tables`` then holds their tables. The rows
     of a statement that ``is_large`` are read only with ``all_rows``, which does not affect its digest. New notices
     take no locks, and are in ``notices`` instead. With ``only_small``, a large statement raises LargeWrite.
+    A statement ``keeps_rowids`` if it may set or return rowids that are no column, which its digest then has too.
     """
 
     def __init__(
@@ -93,10 +94,12 @@ class TouchedRows:
         self._most_rows = lock_modes.MAX_ROWS if all_rows else LARGE_ROWS
         self._most_bytes = MAX_LARGE_BYTES if all_rows else MAX_MEMORY_BYTES
         self.target = keys_of(target_table(sql))
+        self.keeps_rowids = _names_rowid(sql, self.target)
         self.is_large = self.is_escalated = False
         self.notices: list[TouchedRow] = []
         self._rowids: dict[tuple[str, int], None] = {}
         self._written: set[str] = set()
+        self._filled: set[str] = set()
         self._digest = hashlib.blake2b(digest_size=16)
         self._is_recorded = True
         self._locks: list[RowLock] | None = None
@@ -135,9 +138,11 @@ class TouchedRows:
         most_rows = max(self._most_rows, LARGE_ROWS)
         most_bytes = MAX_MEMORY_BYTES
 
-        def changed(_action: int, _schema: str, table: str, rowid: int) -> None:
+        def changed(action: int, _schema: str, table: str, rowid: int) -> None:
             nonlocal recording, most_bytes
             all_rowids[table].append(rowid)
+            if action == apsw.SQLITE_INSERT:
+                self._filled.add(table)
             if len(rowids) <= most_rows and table not in shadow:
                 rowids[table, rowid] = None
             elif self._only_small and len(rowids) > most_rows:
@@ -204,6 +209,12 @@ class TouchedRows:
     def _tables_written(self) -> set[str]:
         return set(filter(self._keys_of, self._written))
 
+    def provisional_tables(self) -> list[str]:
+        """Return the tables whose new rows may get other rowids when the statement is repeated."""
+        filled = filter(None, map(self._keys_of, map(folded, self._filled)))
+        kept = self.target if self.keeps_rowids else None
+        return sorted(table.name for table in filled if table.hides_rowid and table is not kept)
+
     def digest(self) -> bytes:
         """Return a hash that says which rows changed, from what and to what. Call before any further write.
 
@@ -216,8 +227,10 @@ class TouchedRows:
                 (row.table.name, row.operation, row.values[row.table.stored], row.replaced) for row in self.rows
             )
             digest.update(b"".join(sorted(map(self._pack, changes))))
+        rowids = {folded(table): each for table, each in self._all_rowids.items()}
+        if self.keeps_rowids and self.target is not None:
+            digest.update(rowids.get(self.target.name, b""))
         if not self._is_recorded:
-            rowids = {folded(table): each for table, each in self._all_rowids.items()}
             tables = self._tables_written()
             for table in sorted(tables & rowids.keys()):
                 digest.update(pack(table) + rowids[table].tobytes())
@@ -310,6 +323,13 @@ def _only_adds_rows(sql: str, table: TableKeys | None) -> bool:
     """Return whether a write certainly changes no existing row, and all its new rows have rowids."""
     plain = table is not None and table.reservable and not table.has_triggers
     return plain and sql.startswith("INSERT INTO") and "CONFLICT" not in sql.upper()
+
+
+def _names_rowid(sql: str, table: TableKeys | None) -> bool:
+    """Return whether a write may set or return the rowid that its table has beside the primary key."""
+    if table is None or not table.hides_rowid or not may_name_rowid(sql):
+        return False
+    return bool({*map(quoted, rowid_names_kept(sql))}.difference(map(folded, table.columns)))
 
 
 def _at(values: Any, places: list[int]) -> Row:

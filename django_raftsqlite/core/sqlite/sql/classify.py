@@ -18,7 +18,7 @@ from ...exceptions import NotSupportedError, ProgrammingError
 from ..determinism.connections import SQLiteConnection
 from ..determinism.functions import COUNTING
 from ..tables import PREFIX
-from ..text import DML, MAX_CACHED_LENGTH, Token, comments, has_keyword, quoted, tokens, traits
+from ..text import DML, MAX_CACHED_LENGTH, Token, comments, has_keyword, hides_its_verb, quoted, tokens, traits
 from . import pragmas
 from .compiling import STACKED, Actions, actions_of
 from .definitions import check_definition
@@ -116,6 +116,8 @@ def classify(connection: apsw.Connection, sql: str) -> Classified:
 
 
 def _classify(connection: apsw.Connection, sql: str) -> Classified:
+    if hides_its_verb(sql):  # Old entries replay by that reading, so it stays.
+        raise NotSupportedError('In a write, WITH replace AS (...) needs another name, or quotes: WITH "replace".')
     match verb := traits(sql).verb:
         case "":
             return Classified(Kind.EMPTY, verb)

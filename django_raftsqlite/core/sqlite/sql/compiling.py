@@ -11,7 +11,7 @@ from typing import Any, Final
 import apsw
 
 from ...exceptions import ProgrammingError
-from ..text import is_blank
+from ..text import folded, is_blank
 
 STACKED: Final = "You can only execute one statement at a time."
 
@@ -19,8 +19,10 @@ _UNBOUND: Final = apsw._null_bindings  # type: ignore[attr-defined]
 _ROW_ACTIONS: Final = {apsw.SQLITE_INSERT, apsw.SQLITE_UPDATE, apsw.SQLITE_DELETE}
 _SILENT_ACTIONS: Final = {apsw.SQLITE_SELECT, apsw.SQLITE_READ, apsw.SQLITE_RECURSIVE}
 _OPCODES: Final = frozenset(
-    {"Init", "Halt", "HaltIfNull", "Function", "VOpen", "VUpdate", "OpenRead", "OpenWrite", "Clear"}
+    {"Init", "Halt", "HaltIfNull", "Function", "VOpen", "VUpdate", "OpenRead", "OpenWrite", "Clear", "Column"}
 )
+_SCHEMA_PAGE: Final = 1
+_ROOTPAGE_COLUMN: Final = 3
 _FAIL: Final = 3  # SQLite's OE_Fail
 
 
@@ -62,10 +64,10 @@ class Actions:
 
     def note(self, action: int, third: str | None, fourth: str | None, schema: str | None, within: str | None) -> int:
         """Record an action. This method is SQLite's authorizer."""
-        table = (third or "").lower()
-        name = (fourth or "").lower()
+        table = folded(third or "")
+        name = folded(fourth or "")
         if action == apsw.SQLITE_FUNCTION:
-            self.calls[within].add(name)
+            self.calls[within].add(name.lower())
         elif action == apsw.SQLITE_READ:
             self.read.add((table, name))
             if fourth == "ROWID":
@@ -138,14 +140,17 @@ class Routine:
     """What one part of a statement's program can do (https://sqlite.org/opcode.html).
 
     The first part is the statement itself, with its views, defaults and constraints. Each trigger and each action of
-    a foreign key is a further part, and only a ``trigger`` has a name. ``read`` and ``written`` hold root pages.
+    a foreign key is a further part, and only a ``trigger`` has a name. ``written`` holds root pages.
+    ``virtual`` has the addresses of the virtual tables that it reads, and ``schema_cursors`` its cursors on
+    `sqlite_schema`.
     """
 
     trigger: str = ""
     functions: set[str] = field(default_factory=set)
-    read: set[int] = field(default_factory=set)
     written: set[int] = field(default_factory=set)
-    reads_virtual: bool = False
+    virtual: set[str] = field(default_factory=set)
+    schema_cursors: set[int] = field(default_factory=set)
+    reads_rootpage: bool = False
     writes_virtual: bool = False
     may_fail: bool = False
 
@@ -157,12 +162,14 @@ class Routine:
             case "Function":
                 self.functions.add(str(fourth).rpartition("(")[0].lower())
             case "VOpen":
-                self.reads_virtual = True
+                self.virtual.add(str(fourth))
             case "VUpdate":
                 self.writes_virtual = True
                 self.may_fail |= fifth == _FAIL
-            case "OpenRead":
-                self.read.add(second)
+            case "OpenRead" if second == _SCHEMA_PAGE:
+                self.schema_cursors.add(first)
+            case "Column" if first in self.schema_cursors:
+                self.reads_rootpage |= second == _ROOTPAGE_COLUMN
             case "OpenWrite":
                 self.written.add(second)
             case "Clear":

@@ -21,7 +21,7 @@ from ..determinism.connections import SQLiteConnection
 from ..determinism.functions import COUNTING
 from ..errors import StatementError
 from ..service_tables import NOT_DERIVED
-from ..text import DML, MAX_CACHED_LENGTH, quoted, traits
+from ..text import DML, MAX_CACHED_LENGTH, folded, quoted, traits
 from . import pragmas
 from .classify import counters_called
 from .compiling import Actions, Routine, actions_of, program_of
@@ -46,7 +46,6 @@ _MODULES: Final = """
 MODULES: Final = frozenset([*_MODULES.split(), *(f"pragma_{name}" for name in pragmas.LOGICAL)])
 """SQLite's virtual tables that have the same rows on every node. A write may also use those of an extension."""
 
-_SCHEMA_PAGE: Final = 1
 _STATISTICS: Final = "SELECT rootpage, name FROM sqlite_schema WHERE name GLOB 'sqlite_stat[0-9]'"
 _TABLES: Final = """
 SELECT name, CASE WHEN type = 'table' AND NOT rootpage THEN sql END
@@ -103,8 +102,8 @@ def refusal(connection: SQLiteConnection, sql: str) -> str:
         if why := _of_routine(sql, routine, dict(statistics), is_first=routine is program[0]):
             return why
     # Few statements need the authorizer, which makes SQLite prepare all others anew.
-    if any(each.reads_virtual or _SCHEMA_PAGE in each.read or "fts5_locale" in each.functions for each in program):
-        return _of_actions(connection, sql, actions_of(connection, sql))
+    if any(each.virtual or each.schema_cursors or "fts5_locale" in each.functions for each in program):
+        return _of_actions(connection, sql, program, actions_of(connection, sql))
     return ""
 
 
@@ -136,19 +135,34 @@ def _of_counters(sql: str, routine: Routine, *, is_first: bool) -> str:
     return ""
 
 
-def _of_actions(connection: SQLiteConnection, sql: str, actions: Actions) -> str:
+def _of_actions(connection: SQLiteConnection, sql: str, program: list[Routine], actions: Actions) -> str:
+    """Judge what a write reads. The authorizer misses a column that only USING names, so the program counts too."""
     tables: Any = connection.execute(_TABLES).fetchall()
-    stored = {name.lower(): _module_of(definition) if definition else "" for name, definition in tables}
-    unstored = {str(name).lower() for (name,) in connection.execute("PRAGMA module_list")}
-    allowed = MODULES | connection.registry.foreign | {""}
-    for table in sorted({table for table, _ in actions.read}):
-        if stored.get(table, table if table in unstored else "") not in allowed:
+    stored = {folded(name): _module_of(definition) if definition else "" for name, definition in tables}
+    named = {table for table, _ in actions.read}
+    opened = {address for each in program for address in each.virtual}
+    for table in _physical_tables(connection, stored):
+        if table in named or (opened and opened & _addresses(connection, table)):
             return f"{table} differs between nodes; {_READ_FIRST}"
-    if traits(sql).verb != "DROP" and ("sqlite_master", "rootpage") in actions.read:
+    reads_rootpage = ("sqlite_master", "rootpage") in actions.read or any(each.reads_rootpage for each in program)
+    if reads_rootpage and traits(sql).verb != "DROP":
         return f"sqlite_schema.rootpage differs between nodes; {_READ_FIRST}"
     if not _keeps_locales(actions, stored):
         return "fts5_locale() differs between nodes: a write or trigger that calls it may change only FTS5 tables."
     return ""
+
+
+def _physical_tables(connection: SQLiteConnection, stored: dict[str, str]) -> list[str]:
+    """Return the virtual tables that a write may not read. ``stored`` has the module of each stored table."""
+    unstored = {folded(str(name)) for (name,) in connection.execute("PRAGMA module_list")}
+    allowed = MODULES | connection.registry.foreign | {""}
+    return sorted(table for table in unstored | stored.keys() if stored.get(table, table) not in allowed)
+
+
+def _addresses(connection: SQLiteConnection, table: str) -> set[str]:
+    with suppress(apsw.SQLError):  # as for a module that is no table by itself
+        return program_of(connection, f"SELECT 1 FROM {quoted(table)}")[0].virtual
+    return set()
 
 
 def _keeps_locales(actions: Actions, modules: dict[str, str]) -> bool:

@@ -138,7 +138,7 @@ class Schema:
     def _is_direct_definition(self, sql: str, verb: str) -> bool:
         # A direct write is prepared on a read-only connection, which cannot prepare DROP TRIGGER.
         concerned = self.reacting | {"trigger"} if verb == "DROP" else self.computing
-        names = [token.name.lower() for token in tokens(sql)]
+        names = [folded(token.name) for token in tokens(sql)]
         if names[:2] == ["create", "virtual"]:  # the author's connection may have a module that apply lacks
             return False
         return concerned.isdisjoint(names) and self.plain.issuperset(_calls(sql)) and is_bounded(sql)
@@ -230,7 +230,7 @@ def _read(connection: SQLiteConnection, known: KnownSchema) -> Schema:
     direct = _ALLOWED_NAMES - connection.registry.foreign
     query = f"SELECT type, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL AND {NOT_DERIVED}"
     stored: Any = connection.execute(query).fetchall()
-    rows = [(kind, table.lower(), sql) for kind, table, sql in stored]
+    rows = [(kind, folded(table), sql) for kind, table, sql in stored]
     running, computing, borrowing = _code_in(rows, direct)
     references = known.foreign_keys(connection, stored, cookie)
     acting = [(parent, child) for parent, child, acts, _ in references if acts]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby, pairwise
@@ -153,6 +154,9 @@ def values_clause(rows: int, width: int) -> str:
     return "VALUES " + ", ".join([f"({', '.join('?' * width)})"] * rows)
 
 
+_DEFERRED = re.compile("(?<! NOT) DEFERRABLE INITIALLY DEFERRED")
+
+
 def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None:
     """Read the keys of a table. Return None for a view, a virtual, shadow or internal table, and an unknown name."""
     kinds = _query(connection, "SELECT wr FROM pragma_table_list(?) WHERE schema = 'main' AND type = 'table'", table)
@@ -166,7 +170,7 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
     words = [token.text.upper() for token in tokens(sql_of["TABLE"]) if token.kind == "word"]
     has_triggers = any(kind == "trigger" and not name.startswith(DERIVED) for kind, name, _ in definitions)
     resolves_conflicts = ("ON", "CONFLICT") in pairwise(words)
-    has_immediate_parents = words.count("REFERENCES") > [*pairwise(words)].count(("INITIALLY", "DEFERRED"))
+    has_immediate_parents = words.count("REFERENCES") > len(_DEFERRED.findall(" ".join(words)))
     return TableKeys(
         table,
         columns,

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import apsw
 import pytest
 
 from django_raftsqlite import dbapi
 from django_raftsqlite.core.exceptions import NotSupportedError
 from django_raftsqlite.core.sqlite.sql import dialect
 from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE
+from django_raftsqlite.core.sqlite.sql.direct_writes import KnownSchema
+from django_raftsqlite.core.sqlite.sql.table_keys import read_table_keys
 
 ADD = "INSERT INTO t (x) VALUES (1), (2), (1)"
 TABLE = "CREATE TABLE t (x UNIQUE)"
 SEARCH = "CREATE VIRTUAL TABLE found USING fts5 (text, locale=1)"
+CASCADE = f"""{TABLE}; CREATE TABLE Ärger (x PRIMARY KEY REFERENCES t (x) ON DELETE CASCADE);
+    CREATE TRIGGER g AFTER DELETE ON Ärger BEGIN SELECT changes(); END"""
+TAG = "CREATE TABLE tag (name TEXT PRIMARY KEY, oid)"
 
 
 def trigger(body: str) -> str:
@@ -36,6 +42,13 @@ REFUSED = [
     (TABLE, "INSERT INTO t SELECT 1 FROM pragma_data_version", "pragma_data_version differs"),
     (TABLE, "CREATE TABLE u AS SELECT * FROM pragma_compile_options", "pragma_compile_options differs"),
     (TABLE, "INSERT INTO t SELECT max(rootpage) FROM sqlite_schema", "rootpage differs"),
+    (TABLE, "INSERT INTO t SELECT 1 FROM (SELECT 2 AS pageno) JOIN dbstat USING (pageno)", "dbstat differs"),
+    (TABLE, "INSERT INTO t SELECT 1 FROM (SELECT 2 AS page_count) NATURAL JOIN pragma_page_count", "count differs"),
+    (TABLE, "INSERT INTO t SELECT 1 FROM (SELECT 2 AS rootpage) NATURAL JOIN sqlite_schema", "rootpage differs"),
+    (f"{TABLE}; CREATE VIRTUAL TABLE Ä USING dbstat; CREATE TABLE ä (x)", "REPLACE INTO t SELECT 1 FROM Ä", "Ä diff"),
+    (CASCADE, "DELETE FROM t", r"changes\(\) in the trigger g"),
+    (TABLE, "WITH replace AS (VALUES (1)) INSERT INTO t VALUES (1)", "needs another name"),
+    (TABLE, "WITH a (b) AS (VALUES (1)), Replace (b) AS (VALUES (1)) REPLACE INTO t VALUES (1)", "another name"),
     (TABLE, "INSERT INTO t VALUES (fts5_locale /**/ ('en', 'x'))", "fts5_locale"),
     (TABLE, "CREATE TABLE u AS SELECT FTS5_LOCALE ('en', 'x') AS a", "fts5_locale"),
     (trigger("INSERT INTO keyless VALUES (fts5_locale('en', 'x'))"), ADD, "fts5_locale"),
@@ -67,6 +80,7 @@ def test_a_write_outside_the_dialect_is_refused_and_changes_nothing(site, schema
         ("CREATE TABLE t (x UNIQUE ON CONFLICT FAIL)", "INSERT INTO t VALUES (1) ON CONFLICT (x) DO NOTHING"),
         ("CREATE TABLE t (x, y DEFAULT (changes()))", "INSERT INTO t VALUES (1, 2)"),
         (f"{TABLE}; CREATE TRIGGER g DELETE ON t BEGIN SELECT changes(); END", "INSERT INTO t VALUES (x'ff')"),
+        (TABLE, 'WITH "replace" (a) AS (VALUES (1)) REPLACE INTO t SELECT replace(a, 1, 2) FROM "replace"'),
         (TABLE, "INSERT INTO t SELECT name FROM pragma_table_info('t')"),
         (TABLE, "INSERT INTO t SELECT value FROM json_each('[1]'), sqlite_schema WHERE name = 't'"),
         (f"{TABLE}; {SEARCH}", "INSERT INTO t SELECT count(*) FROM found('x')"),
@@ -141,6 +155,89 @@ def test_a_transaction_cannot_read_the_rowids_that_its_rows_may_not_keep(site, s
     holder = site.begin(sql, "INSERT INTO tag VALUES ('mine')", "SELECT rowid FROM keyless", "SELECT * FROM tag")
     with pytest.raises(NotSupportedError, match="RETURNING rowid"):
         holder.execute(sql)
+
+
+@pytest.mark.parametrize(
+    "insert",
+    ["INSERT INTO tag VALUES ('rowid', 1)", "INSERT INTO tag (name, OID) VALUES (1, 1)", "DELETE FROM label"],
+)
+def test_rowids_are_provisional_however_their_rows_were_added(site, insert):
+    site.plain.executescript(f"""{TAG}; INSERT INTO label VALUES ('a');
+        CREATE TRIGGER g AFTER DELETE ON label BEGIN INSERT INTO tag VALUES (old.item, 1); END""")
+    with pytest.raises(NotSupportedError, match="RETURNING rowid"):
+        site.begin(insert).execute("SELECT rowid FROM tag")
+
+
+def test_a_row_whose_insert_names_the_rowid_keeps_it_or_conflicts(site):
+    site.rows(TAG)
+    holder = site.begin("INSERT INTO tag (rowid, name) VALUES (NULL, 'mine')", "SELECT rowid FROM tag")
+    site.rows("INSERT INTO tag VALUES ('theirs', 1)")
+    with pytest.raises(dbapi.TransactionConflict):
+        holder.commit()
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        "UPDATE tag SET rowid = 70",
+        "UPDATE tag SET oid = (SELECT 1 WHERE 1), ('_ROWID_', oid) = (70, 2) WHERE name = 'a'",
+        "INSERT INTO tag VALUES ('a', 1) ON CONFLICT DO UPDATE SET rowid = 70",
+    ],
+)
+def test_a_change_of_the_rowid_is_kept(site, write):
+    site.plain.executescript(f"{TAG}; INSERT INTO tag VALUES ('a', 0)")
+    site.begin(write).commit()
+    assert site.rows("SELECT rowid FROM tag") == [(70,)]
+
+
+@pytest.mark.parametrize("first", ["COMMIT", "SELECT 1"])
+def test_a_view_that_the_cached_schema_lacks_cannot_read_a_provisional_rowid(site, monkeypatch, first):
+    site.rows(TAG)
+    holder = site.begin("INSERT INTO tag VALUES ('mine', 1)", first)
+    monkeypatch.setattr(KnownSchema, "forget", lambda _: None)
+    site.rows("CREATE VIEW v AS SELECT last_insert_rowid()")
+    with pytest.raises(NotSupportedError, match=r"last_insert_rowid\(\) is"):
+        holder.execute("SELECT * FROM v")
+
+
+def test_a_transactions_own_view_cannot_read_a_provisional_rowid(site):
+    site.rows(TAG)
+    holder = site.begin("INSERT INTO tag VALUES ('mine', 1)")
+    holder.execute("CREATE VIEW v AS SELECT last_insert_rowid()")
+    with pytest.raises(NotSupportedError, match="RETURNING rowid"):
+        holder.execute("SELECT * FROM v")
+
+
+def test_a_temporary_table_does_not_report_a_provisional_rowid(site):
+    site.rows(TAG)
+    db = site.begin("INSERT INTO tag VALUES (1, 1)", "COMMIT", "CREATE TEMP TABLE t (a PRIMARY KEY) WITHOUT ROWID")
+    with pytest.raises(NotSupportedError, match="RETURNING rowid"):
+        assert db.execute("INSERT INTO t VALUES (1)").lastrowid
+
+
+def test_a_locking_read_finds_the_counters_in_a_view_of_another_process(site, monkeypatch):
+    site.rows("INSERT INTO keyless VALUES (1), (2)")
+    with monkeypatch.context() as other_process:
+        other_process.setattr(KnownSchema, "forget", lambda _: None)
+        site.connect().execute("CREATE VIEW v AS SELECT changes()")
+    site.rows("BEGIN IMMEDIATE")
+    assert site.rows("SELECT * FROM v") == [(2,)]
+
+
+def test_an_insert_of_a_union_waits_for_the_row_that_it_would_ignore(site):
+    site.plain.executescript(f"{TAG}; INSERT INTO tag VALUES ('a', 0)")
+    holder = site.begin("DELETE FROM tag")
+    other = site.begin()
+    waiting = site.start(other.execute, "INSERT OR IGNORE INTO tag VALUES ('a', 1) UNION ALL VALUES ('b', 1)")
+    holder.commit()
+    assert waiting.result().rowcount == 2
+
+
+@pytest.mark.parametrize(("clause", "is_immediate"), [("DEFERRABLE", False), ("NOT DEFERRABLE", True)])
+def test_a_key_that_is_not_deferrable_is_immediate(clause, is_immediate):
+    db = apsw.Connection(":memory:")
+    db.execute(f"CREATE TABLE t (id INTEGER PRIMARY KEY, up REFERENCES t {clause} INITIALLY DEFERRED)")
+    assert read_table_keys(db, "t").has_immediate_parents is is_immediate
 
 
 def test_an_insert_that_makes_no_rowid_does_not_report_a_provisional_one(site):

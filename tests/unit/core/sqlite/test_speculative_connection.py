@@ -124,14 +124,15 @@ def test_rows_that_a_failed_statement_kept_are_on_the_speculative_connection_and
     speculative: SpeculativeConnection,
 ) -> None:
     """The statement belongs to the net writes although it failed."""
-    seen = "SELECT total_changes(), count(*) FROM t WHERE a = 5"
+    seen = statement("SELECT count(*) FROM t WHERE a = 5")
+    counters = speculative._connection.counters
     speculative.begin({})
     with pytest.raises(StatementError):
         speculative.execute(statement("INSERT INTO t(a) VALUES (5) RETURNING CAST(x'ff' AS TEXT)"))
-    assert speculative.execute(statement(seen)).rows == [(1, 1)]
+    assert (counters.total_changes(), speculative.execute(seen).rows) == (1, [(1,)])
     speculative.rollback()
     speculative.begin({})
-    assert speculative.execute(statement(seen)).rows == [(0, 0)]
+    assert (counters.total_changes(), speculative.execute(seen).rows) == (0, [(0,)])
     speculative.rollback()
 
 
@@ -168,13 +169,22 @@ def test_every_state_pragma_is_set_at_begin(speculative: SpeculativeConnection, 
 
 def test_counters_start_anew(speculative: SpeculativeConnection) -> None:
     """What a statement can see of earlier transactions would differ between author and apply."""
-    sql = "SELECT changes(), total_changes(), last_insert_rowid()"
+    counters = speculative._connection.counters
     for _ in range(2):
         speculative.begin({})
-        assert speculative.execute(statement(sql)).rows == [(0, 0, -(2**63))]  # the mark that no row is inserted
+        assert (counters.changes(), counters.total_changes(), counters.inserted()) == (0, 0, None)
         speculative.execute(statement("INSERT INTO t(id, a) VALUES (70, 8), (71, 9)"))
-        assert speculative.execute(statement(sql)).rows == [(2, 2, 71)]
+        assert (counters.changes(), counters.total_changes(), counters.inserted()) == (2, 2, 71)
         speculative.rollback()
+
+
+@pytest.mark.parametrize("name", ["changes", "total_changes", "last_insert_rowid"])
+def test_a_statement_reads_no_counter_that_was_not_sent_with_it(
+    speculative: SpeculativeConnection, name: str
+) -> None:
+    speculative.begin({})
+    with pytest.raises(StatementError, match="Run the statement again"):
+        speculative.execute(statement(f"SELECT {name}()"))
 
 
 def test_rolled_back_speculation_teaches_nobody_anything(
