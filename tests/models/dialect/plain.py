@@ -43,17 +43,21 @@ class Plain:
         """Run a statement of the client."""
         connection = self.connection
         connection.execute("UPDATE own.numbers SET n = n WHERE n <= ?", (self.changes,))
-        connection.execute("SAVEPOINT flush; RELEASE flush")  # or FTS5's pending writes would set the rowid later
         connection.set_last_insert_rowid(self.rowid)
         outcome = self.run_for_another(sql)
         if not sql.startswith(_DML) or outcome.error == "OperationalError":
             return outcome
         self.changes = connection.changes()
         if (rowid := connection.last_insert_rowid()) != self.rowid:
-            is_kept = self.changes or not outcome.error
+            is_kept = (self.changes or not outcome.error) and self._makes_rowids(sql)
             self.undone_rowid = None if is_kept else rowid
             self.rowid = rowid if is_kept else self.rowid
         return outcome if outcome.error else outcome._replace(rowcount=self.changes)
+
+    def _makes_rowids(self, sql: str) -> bool:
+        """Return False for a write after which a new rowid is only that of FTS5's own pending writes."""
+        is_keyed = "INTO keyed" in sql and self.connection.execute("SELECT wr FROM pragma_table_list('keyed')").get
+        return not (is_keyed or sql.startswith(("UPDATE", "DELETE")))
 
     def run_for_another(self, sql: str) -> Outcome:
         """Run a statement of another connection, which has its own counters."""
