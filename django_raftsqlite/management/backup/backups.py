@@ -22,7 +22,7 @@ from ...ops.backups.catalogue import read_catalogue
 from ...ops.backups.keeping import NoBackup, find_backups
 from ...ops.backups.manifest import Manifest
 from ...ops.backups.ownership import Owner, OwnerDescription, owner_of
-from ...ops.backups.places import Folder, Place, PlaceError, storage_place
+from ...ops.backups.places import Folder, Place, PlaceError, refuse_companion, storage_place
 from ...ops.backups.pruning import Pruning
 from ...ops.backups.restoring import TIMEOUT_SECONDS, Ready, RestoreFailed, is_empty
 from ...ops.backups.taking import BackupFailed
@@ -111,6 +111,7 @@ def destination(context: Context) -> tuple[Place, str | None]:
         return Folder(path, context.config.mode), None
     if not path.parent.is_dir() or dest.endswith("/"):
         raise CommandError(f"there is no directory {path if dest.endswith('/') else path.parent}")
+    refuse_companion(path)
     return Folder(path.parent, context.config.mode), path.name
 
 

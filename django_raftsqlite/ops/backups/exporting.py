@@ -22,6 +22,7 @@ from ...core.sqlite.replay.restoring import prepare
 from ...core.sqlite.service_tables import CHANGES, COMPANION
 from ...core.sqlite.tables import drop_internal_tables
 from ...core.sqlite.text import quoted
+from .places import refuse_companion
 from .restoring import RestoreFailed, restore_errors
 
 T = TypeVar("T")
@@ -30,7 +31,7 @@ MODE = 0o600
 
 
 def check_target(config: NodeConfig, target: Path) -> None:
-    """Raise RestoreFailed unless ``target`` is a new file in an existing folder."""
+    """Raise RestoreFailed or PlaceError unless ``target`` is a new file in an existing folder."""
     if target.resolve() == config.name.resolve():
         raise RestoreFailed(f"{target} is the NAME of the database itself: choose another file")
     # SQLite would apply a journal that it finds beside the new file.
@@ -39,6 +40,7 @@ def check_target(config: NodeConfig, target: Path) -> None:
             raise RestoreFailed(f"{path} exists, and is never overwritten: choose the name of a new file")
     if not target.parent.is_dir():
         raise RestoreFailed(f"there is no directory {target.parent}")
+    refuse_companion(target)
 
 
 def export(config: NodeConfig, get: Callable[[Path], T], target: Path, progress: Progress = SILENT) -> T:

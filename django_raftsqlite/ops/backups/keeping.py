@@ -65,7 +65,9 @@ def find_backups(place: Place) -> list[Found]:
     # The files of other programs stay unopened: this user may not be allowed to read them.
     found = [_examine(place, name, names) for name in stems if ".sqlite3" in name or {name, name + SUFFIX} <= names]
     complete = _oldest_first([each.manifest for each in found if each.manifest is not None])
-    return [*(Found(each.file, each) for each in complete), *(each for each in found if each.fault)]
+    # On some disks, macOS keeps each file's attributes in another, whose name has "._" in front.
+    faulty = [each for each in found if each.fault and not (each.name.startswith("._") and each.name[2:] in stems)]
+    return [*(Found(each.file, each) for each in complete), *faulty]
 
 
 def _examine(place: Place, name: str, names: Collection[str]) -> Found:

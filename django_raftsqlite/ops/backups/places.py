@@ -258,6 +258,13 @@ class OpenStorage:
         return storage_place(self.storage, self.alias)
 
 
+def refuse_companion(path: Path) -> None:
+    """Raise PlaceError if SQLite would take a new file for part of a database beside it, and so delete it."""
+    stem, _, ending = path.name.rpartition("-")
+    if ending in {"wal", "shm", "journal"} and (path.parent / stem).is_file():
+        raise PlaceError(f"SQLite would take {path} for a temporary file of {stem}: choose another name")
+
+
 def blocks_of(file: IO[bytes] | io.BufferedIOBase, on_progress: Callable[[int], object]) -> Iterator[bytes]:
     """Yield the rest of a file in blocks, and report the size of each once it has been used."""
     while block := file.read(BLOCK):

@@ -130,6 +130,28 @@ def test_a_backup_of_any_name_can_be_restored_or_is_refused(new_shop: NewShop, k
         assert name in shop.raft("restore", kept / name, "--yes")
 
 
+@pytest.mark.parametrize("command", [("backup",), ("restore", "--into")])
+def test_no_file_gets_a_name_that_sqlite_would_delete(new_shop: NewShop, command: tuple[str, ...]) -> None:
+    shop = new_shop()
+    shop.add("a")
+    shop.back_up()
+    with pytest.raises(CommandError, match=r"for a temporary file of db\.sqlite3"):
+        shop.raft(*command, f"{shop.config.name}-journal")
+    shop.raft(*command, shop.config.name.with_name("sales-journal"))
+
+
+def test_the_attribute_files_of_macos_are_no_broken_backups(new_shop: NewShop, kept: Path) -> None:
+    shop = new_shop()
+    shop.add("a")
+    name = shop.back_up().file
+    for each in (name, f"{name}.json"):
+        (kept / f"._{each}").write_bytes(b"\0\5\26\7")
+    shop.add("b")
+    assert "The drill passed" in shop.raft("drill")
+    shop.raft("restore", "--yes")
+    assert shop.rows() == "a"
+
+
 def test_json_files_of_other_programs_are_not_opened(kept: Path) -> None:
     """In /var/tmp, they may be another user's."""
     (kept / "private.json").touch()
