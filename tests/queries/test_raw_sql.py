@@ -145,6 +145,7 @@ CONDITIONS = [
     ("id IN (SELECT id FROM deal WHERE token IN (SELECT token FROM deal EXCEPT SELECT %s))", [str(KEY)]),
     ("span + '01:00:00' = %s", [timedelta(hours=2)]),
     ("mod(n, 3) / 2 = 0", []),
+    ("round(n) >= %s AND mod(n, 2) = '0'", ["4"]),
     ("substr(code, %s) = 'zoe'", [-2]),
     ("substr(code, 1, %s) = 'zo'", ["2"]),
     ("id IN (SELECT s.n FROM (SELECT n, 1 FROM deal GROUP BY n UNION SELECT 2, %s) s)", [1]),

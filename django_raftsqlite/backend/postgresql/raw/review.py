@@ -70,6 +70,7 @@ _BEFORE_NAMES: Final = frozenset(
 )
 _CONSTANT: Final = frozenset(("parameter", "string", "number"))
 _DATE_BESIDE_DATETIME: Final = "a comparison of a date with a datetime, which are texts here"
+_MATHEMATICS: Final = frozenset(("round", "trunc", "floor", "ceil", "ceiling", "sign", "mod", "power", "pow"))
 _FRAMES: Final = frozenset(("rows", "range", "groups"))
 _DIVISOR: Final = "nullif(ifnull(nullif(ifnull({}, ''), 0), pg1_float(1, '/', 0)), '')"
 """A divisor that raises DataError if it is zero. It stands only once, since it may have parameters."""
@@ -302,7 +303,7 @@ class Review:
 
     def _compare_values(self, operands: list[Operand]) -> None:
         """Give the constants and parameters among some operands the spelling of the others."""
-        fields = [field for each, scope in operands for field in scope.fields(each)]
+        fields = [field for each, scope in operands for field in _compared_fields(each, scope)]
         kinds = set(map(kind_of, fields))
         if kinds >= {"date", "datetime"}:
             raise refused(self._sql, _DATE_BESIDE_DATETIME)
@@ -452,6 +453,12 @@ def _compared(nodes: list[Node], place: int) -> list[Node]:
     if "collate" in {at(nodes, left - 1).word, at(nodes, right + 1).word}:
         return []
     return [at(nodes, each) for each in places if at(nodes, each).is_operand]
+
+
+def _compared_fields(node: Node, scope: Scope) -> list[Any]:
+    """Return an operand's fields. For a comparison, any kind of number can stand for the result of mathematics."""
+    is_number = node.kind == "call" and node.text in _MATHEMATICS
+    return scope.fields(node) or ([WHOLE] if is_number else [])
 
 
 def _by_column(operands: list[Node], scope: Scope, *, is_list: bool) -> list[list[Operand]]:
