@@ -301,7 +301,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
             raise
         except DatabaseError:
             if not (self.is_usable() and self.connection.in_transaction):
-                self.outbox.discard()
+                self.outbox.roll_back()
             raise
         except BaseException:
             # Interrupted. atomic() rolls back after a DatabaseError only, and the next commit would run these hooks.
@@ -315,8 +315,12 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
             self._send_outbox()
 
     def _rollback(self) -> None:
-        self.outbox.discard()
+        self.outbox.roll_back()
         super()._rollback()  # type: ignore[misc]
+
+    def rollback(self) -> None:
+        super().rollback()
+        self.outbox.send()  # what an earlier COMMIT has left
 
     def _send_outbox(self) -> None:
         """Send the outbox of a transaction that has ended outside ``atomic()``."""
@@ -335,26 +339,21 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
     @async_unsafe
     def close(self) -> None:
         self.validate_thread_sharing()
-        self.outbox.discard()
+        self.outbox.roll_back()
         # Not the parent's: its close() keeps databases in memory open, and there are none here.
         BaseDatabaseWrapper.close(self)
-
-    def _savepoint(self, sid: str) -> None:
-        super()._savepoint(sid)  # type: ignore[misc]
-        self.outbox.begin_savepoint(sid)
+        self.outbox.send()  # what an earlier COMMIT has left
 
     # atomic() hides errors of ROLLBACK TO and of the RELEASE after it, and then ends the outer block by a rollback as
     # quietly as by a COMMIT. So the next statement, or COMMIT, reports a lost transaction instead.
 
     def _savepoint_rollback(self, sid: str) -> None:
-        self.outbox.roll_back_to(sid)
         with self._told_later():
             super()._savepoint_rollback(sid)  # type: ignore[misc]
 
     def _savepoint_commit(self, sid: str) -> None:
         with self._told_later():
             super()._savepoint_commit(sid)  # type: ignore[misc]
-        self.outbox.release_savepoint(sid)
 
     @contextlib.contextmanager
     def _told_later(self) -> Iterator[None]:

@@ -21,7 +21,7 @@ from .backend.configuration import configure
 from .backend.consistency import AliasUsage, user_session
 from .backend.gateway import Fence, Gateway, Result, adapt, batches, gateway, traits
 from .backend.gateway.batches import OUTAGES, count_dropped
-from .backend.gateway.connections import has_node, in_own_transaction, send_after_commit
+from .backend.gateway.connections import begun_by_test_case, has_node, in_own_transaction, send_after_commit
 from .backend.placeholders import driver_style
 from .backend.postgresql.agreement import check_queued, check_write
 from .backend.retrying import check_statement, note_commit
@@ -214,7 +214,7 @@ class _Sent:
     def deliver(self) -> None:
         """Queue the batch now. Cluster errors are reported, not raised."""
         connection = connections[self.using]
-        if connection.in_atomic_block:
+        if begun_by_test_case(connection.atomic_blocks):
             self._tell(_run_in_test(connection, self.asked, self.atomic))
             return
         node = _gateway(connection)

@@ -11,7 +11,7 @@ from typing import Any
 
 from ..backend.gateway import Gateway
 from ..backend.gateway.batches import GRACE_SECONDS
-from ..backend.gateway.connections import committing_connections
+from ..backend.gateway.connections import committing_connections, invalidations_of
 from ..core import exceptions
 from .statements import Asked, Origin, repeated_deletes, repeated_pattern
 
@@ -82,7 +82,7 @@ def open_deletions(alias: str, space: str, write: Callable[[list[Asked]], object
     """Return a cache's record in each of the caller's transactions. Without ``write``, begin no new record."""
     found = []
     for connection in committing_connections():
-        records: dict[Any, Any] = connection.outbox.invalidations
+        records = invalidations_of(connection)
         if (alias, space) not in records and write is not None:
             records[alias, space] = Deletions(Gateway.behind(connection), space, write)
         if (alias, space) in records:

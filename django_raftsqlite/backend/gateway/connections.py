@@ -63,6 +63,12 @@ def committing_connections() -> list[Any]:
     ]
 
 
+def invalidations_of(connection: Any) -> dict[Any, Any]:
+    """Return the invalidations in the outbox of one of the :func:`committing_connections`, by cache."""
+    found: dict[Any, Any] = connection.outbox.invalidations(connection.connection.transaction)
+    return found
+
+
 def send_after_commit(connection: Any, write: Callable[[], object], *, timeout: float = 0.0) -> None:
     """Put a write into the outbox of the open ``atomic()`` block. Raise if that block can never commit.
 
@@ -79,7 +85,7 @@ def send_after_commit(connection: Any, write: Callable[[], object], *, timeout: 
     if begun_by_test_case(connection.atomic_blocks):
         connection.on_commit(write, robust=True)  # for captureOnCommitCallbacks(), since nothing commits
     else:
-        connection.outbox.add_write(write, timeout)
+        connection.outbox.add_write(write, connection.connection.transaction, timeout)
 
 
 def in_test_transaction(connection: Any) -> bool:

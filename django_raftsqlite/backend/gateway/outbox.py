@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Hashable
+from functools import partial
 from typing import Protocol
 
 from django.db import Error, OperationalError
 
 from ...core.common.interruptions import raise_if_interruption
+from ...core.driver.transaction import Transaction
 
 logger = logging.getLogger("django_raftsqlite.batches")
 
@@ -32,8 +34,9 @@ class Outbox:
     It has three parts, which are sent in this order:
 
     1. Checks. If one raises, the transaction counts as failed, and nothing else is sent.
-    2. Queued writes, in the order of their calls. A savepoint's rollback discards those that came after it.
-    3. ``invalidations``, by cache. They outlast a savepoint's rollback, as the cache's writes do.
+    2. Queued writes, in the order of their calls. Each shares the fate of the rows that were written beside it,
+       since the driver's transaction keeps it until COMMIT.
+    3. Invalidations, by cache. They outlast a savepoint's rollback, as the cache's writes do.
 
     An entry holds copies of its values, and no decision about stored data: its SQL has the conditions.
     """
@@ -43,45 +46,49 @@ class Outbox:
         self.discard()
 
     def discard(self) -> None:
-        """Forget everything, because the transaction has ended without a COMMIT."""
+        """Forget everything."""
         self._checks: list[Callable[[], object]] = []
         self._writes: list[Callable[[], object]] = []
+        self._committed = 0  # how many of the writes follow a COMMIT that has succeeded
         self._timeout = 0.0  # the longest that a write has of its own
-        self._savepoints: list[tuple[str, int]] = []  # each with the number of earlier writes
-        self.invalidations: dict[Hashable, Invalidation] = {}
+        self._deleting: set[Transaction] = set()
+        self._invalidations: dict[Hashable, Invalidation] = {}
 
     def add_check(self, check: Callable[[], object]) -> None:
         self._checks.append(check)
 
-    def add_write(self, write: Callable[[], object], timeout: float = 0.0) -> None:
-        self._writes.append(write)
+    def add_write(self, write: Callable[[], object], transaction: Transaction | None, timeout: float = 0.0) -> None:
+        """Add a write once the driver's ``transaction`` has committed, or at once if that has not begun."""
         self._timeout = max(self._timeout, timeout)
+        if transaction is None:
+            self._writes.append(write)
+        else:
+            transaction.at_commit.append(partial(self._add_committed, write))
 
-    # ---- savepoints
+    def _add_committed(self, write: Callable[[], object]) -> None:
+        self._writes.append(write)
+        self._committed = len(self._writes)
 
-    def begin_savepoint(self, name: str) -> None:
-        self._savepoints.append((name, len(self._writes)))
-
-    def release_savepoint(self, name: str) -> None:
-        if (place := self._place_of(name)) is not None:
-            del self._savepoints[place:]
-
-    def roll_back_to(self, name: str) -> None:
-        if (place := self._place_of(name)) is not None:
-            del self._writes[self._savepoints[place][1] :]
-            del self._savepoints[place + 1 :]
-
-    def _place_of(self, name: str) -> int | None:
-        places = reversed(range(len(self._savepoints)))
-        return next((place for place in places if self._savepoints[place][0] == name), None)
+    def invalidations(self, transaction: Transaction | None) -> dict[Hashable, Invalidation]:
+        """Return the invalidations by cache, for a caller who changes them within the driver's ``transaction``."""
+        if transaction is not None:
+            self._deleting.add(transaction)
+        return self._invalidations
 
     # ---- the end of the transaction
+
+    def roll_back(self) -> None:
+        """Forget all but what belongs to an earlier COMMIT, such as one that raw SQL has made."""
+        self._checks = []
+        del self._writes[self._committed :]
+        if not (self._writes or any(each.committed for each in self._deleting)):
+            self.discard()
 
     def send(self) -> Error | None:
         """Send everything after a COMMIT. Return the error to raise once the project's hooks have run, if any."""
         checks = self._checks
         writes = self._writes
-        invalidations = self.invalidations
+        invalidations = self._invalidations
         timeout = self._timeout
         self.discard()
         for check in checks:
@@ -100,8 +107,8 @@ class Outbox:
 
     def send_in_doubt(self) -> None:
         """Send only what is right whether or not the COMMIT has succeeded. Failures are logged."""
-        invalidations = self.invalidations
-        self.discard()
+        invalidations = self._invalidations
+        self.roll_back()
         for invalidation in invalidations.values():
             self._repeat(invalidation, "may have been committed")
 

@@ -40,10 +40,14 @@ from .waiting.modes import POLICIES, Mode, Policy
 
 
 class Savepoint(NamedTuple):
-    """An open savepoint. ``name`` is in lower case, and ``mark`` counts the transaction's writes that precede it."""
+    """An open savepoint. ``name`` is in lower case, and ``mark`` counts the transaction's writes that precede it.
+
+    ``callbacks`` counts the functions in ``at_commit`` that precede it.
+    """
 
     name: str
     mark: int
+    callbacks: int = 0
 
     @property
     def statement(self) -> Statement:
@@ -61,6 +65,7 @@ class Transaction(ABC):
     - ``seen`` is the newest state on which it has run, if that may not be committed yet.
     - ``deadline`` ends the waits of the current statement, and the executor restarts it for the next.
     - The functions in ``at_end`` are called after the commit or rollback, and must not raise.
+    - Nor must those in ``at_commit``, which only a commit calls. ROLLBACK TO removes those since its savepoint.
 
     ``implicit`` means that a SAVEPOINT began the transaction, so the RELEASE of that savepoint commits. ``timeouts``
     limits how long it keeps other writers waiting. ``fences`` are the named locks that COMMIT requires.
@@ -104,6 +109,7 @@ class Transaction(ABC):
         self.provisional_rowids: set[str] = set()  # the tables whose new rows may get other rowids at COMMIT
         self.inserted: Inserted | None = None
         self.at_end: list[Callable[[], object]] = []
+        self.at_commit: list[Callable[[], object]] = []
         self.successor: Transaction | None = None
 
     @property
@@ -183,11 +189,12 @@ class Transaction(ABC):
         successor._implicit = self._implicit
         successor._fences = self._fences
         successor.at_end = self.at_end
+        successor.at_commit = self.at_commit
         successor._restore_temporary = self._restore_temporary
         successor.reads = self.reads
         successor.defer_foreign_keys = self.defer_foreign_keys
         for savepoint in self._savepoints:
-            successor.savepoint(savepoint.name)
+            successor._open_savepoint(savepoint.name, savepoint.callbacks)
         self.successor = successor
         return successor
 
@@ -305,9 +312,12 @@ class Transaction(ABC):
 
     def savepoint(self, name: str) -> None:
         """Run SAVEPOINT."""
+        self._open_savepoint(name, len(self.at_commit))
+
+    def _open_savepoint(self, name: str, callbacks: int) -> None:
         with self._mutex, self._lost_on_error():
             self._control(f"SAVEPOINT {quoted(name)}")
-            self._savepoints.append(Savepoint(name.lower(), self._count_writes()))
+            self._savepoints.append(Savepoint(name.lower(), self._count_writes(), callbacks))
 
     def release(self, name: str) -> None:
         """Run RELEASE, which closes the savepoint and keeps its writes.
@@ -329,6 +339,7 @@ class Transaction(ABC):
             self._control(f"ROLLBACK TO {quoted(name)}")
             del self._savepoints[place + 1 :]
             self._truncate_writes(self._savepoints[place].mark)
+            del self.at_commit[self._savepoints[place].callbacks :]
 
     @abstractmethod
     def _control(self, sql: str) -> None:
@@ -385,6 +396,8 @@ class Transaction(ABC):
             raise
         self._restore_temporary = None
         self._end()
+        for callback in self.at_commit:
+            callback()
 
     @abstractmethod
     def _saw_the_newest(self) -> bool:

@@ -204,8 +204,10 @@ class Player:
 
     def savepoint(self, step: Step, caller: Caller) -> None:
         before = replace(caller.transaction, queued=[*caller.transaction.queued], hooks=[*caller.transaction.hooks])
-        is_manual = step.how.startswith("manual")
-        with suppress(Undo), (self._manual_savepoint if is_manual else transaction.atomic)(self._alias):
+        maker = step.how.partition(" ")[0]
+        is_manual = maker != "atomic"
+        blocks = {"atomic": transaction.atomic, "manual": self._manual_savepoint, "raw": self._raw_savepoint}
+        with suppress(Undo), blocks[maker](self._alias):
             self._play(step.body, caller)
             if step.how.endswith("rolled back"):
                 # Django keeps the hooks of a savepoint that was made by hand.
@@ -222,6 +224,29 @@ class Player:
             transaction.savepoint_rollback(savepoint, alias)
         else:
             transaction.savepoint_commit(savepoint, alias)
+
+    @contextmanager
+    def _raw_savepoint(self, _alias: str) -> Iterator[None]:
+        self._site.sql("SAVEPOINT raw")
+        try:
+            yield
+        except Undo:
+            self._site.sql('ROLLBACK TO "Raw"')
+        self._site.sql("RELEASE RAW")
+
+    @contextmanager
+    def _raw_transaction(self, alias: str) -> Iterator[None]:
+        """End the transaction by SQL, and then let Django end the block in the other way."""
+        with transaction.atomic(alias):
+            try:
+                yield
+            except Undo:
+                self._site.sql("ROLLBACK")
+            else:
+                self._site.sql("COMMIT")
+                transaction.set_rollback(True, alias)
+                return
+        raise Undo
 
     @contextmanager
     def _manual_transaction(self, alias: str, *, forks: bool) -> Iterator[None]:
@@ -245,9 +270,10 @@ class Player:
 
     def transaction(self, step: Step, caller: Caller) -> None:
         kind, _, end = step.how.partition(" ")
-        caller.transaction = Transaction(is_atomic=kind == "atomic", has_written=kind != "atomic")
+        caller.transaction = Transaction(is_atomic=kind == "atomic", has_written=kind in {"manual", "fork"})
         self._hooks_run = []
-        block = transaction.atomic if kind == "atomic" else partial(self._manual_transaction, forks=kind == "fork")
+        blocks = {"atomic": transaction.atomic, "raw": self._raw_transaction}
+        block = blocks.get(kind) or partial(self._manual_transaction, forks=kind == "fork")
         errors: set[type | None] = {Undo}
         raised: type | None = None
         try:

@@ -185,7 +185,7 @@ def test_what_a_block_queues_or_its_hooks_write_needs_the_lock_and_other_writes_
     failures: list[Exception] = []
     with lock("a") as held:
         with pytest.raises(LockLost), held.atomic():
-            connections["default"].outbox.add_write(lambda: take_away("a"))
+            connections["default"].outbox.add_write(lambda: take_away("a"), None)
             batches.send([(sql, ["queued"])], failed=failures.append)
             transaction.on_commit(lambda: connections["default"].cursor().execute(sql, ["hook"]))
         batches.send([(sql, ["not under the lock"])])

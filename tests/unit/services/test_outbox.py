@@ -6,13 +6,15 @@ import sqlite3
 from array import array
 from collections.abc import Callable, Iterator
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
-from django.db import OperationalError, connection, transaction
+from django.db import IntegrityError, OperationalError, connection, transaction
 from django.db.transaction import TransactionManagementError
 from ledger.models import Event
 
 from django_raftsqlite import batches, later
+from django_raftsqlite.core.exceptions import TransactionConflict
 from tests.support.forks import in_child
 
 pytestmark = pytest.mark.usefixtures("database")
@@ -72,6 +74,83 @@ def test_a_commit_by_hand_sends_the_writes_although_the_next_transaction_rolls_b
 def test_without_autocommit_a_write_is_queued_only_within_atomic() -> None:
     with pytest.raises(TransactionManagementError, match=r"put the call into atomic\(\)"):
         later.insert(Event(text="refused"))
+
+
+def run(*statements: str) -> None:
+    for sql in statements:
+        connection.cursor().execute(sql)
+
+
+def write(text: str) -> None:
+    Event.objects.create(text=text)
+    later.insert(Event(text=f"queued and {text}"))
+
+
+@pytest.mark.setups("postgresql", "sqlite")
+@pytest.mark.parametrize("keeps_turn", [False, True])
+def test_a_raw_rollback_to_a_savepoint_discards_the_later_writes(keeps_turn: bool) -> None:
+    with transaction.atomic():
+        later.insert(Event(text="before"))
+        run("SAVEPOINT a")
+        later.insert(Event(text="undone"))
+        run("SAVEPOINT a", "RELEASE A")
+        if keeps_turn:  # which replaces the driver's transaction
+            connection.connection.keep_turn()
+        write("undone")
+        run('ROLLBACK TO "A"')
+        later.insert(Event(text="after"))
+    assert texts() == ["before", "after"]
+
+
+@pytest.mark.setups("postgresql", "sqlite")
+def test_a_raw_rollback_discards_the_writes() -> None:
+    with transaction.atomic():
+        write("undone")
+        run("ROLLBACK")
+    assert texts() == []
+
+
+@pytest.mark.setups("sqlite")
+def test_a_conflict_that_rolls_the_transaction_back_discards_the_writes() -> None:
+    with transaction.atomic():
+        write("undone")
+        with pytest.raises(IntegrityError):
+            run("INSERT OR ROLLBACK INTO ledger_event SELECT * FROM ledger_event")
+    assert texts() == []
+
+
+@pytest.mark.setups("postgresql", "sqlite")
+@pytest.mark.parametrize("end", [lambda: transaction.set_rollback(True), lambda: connection.close()])
+def test_the_writes_before_a_raw_commit_are_sent_however_the_block_ends(end: Callable[[], None]) -> None:
+    with transaction.atomic():
+        write("kept")
+        run("COMMIT", "BEGIN")
+        write("undone")
+        end()
+    assert texts() == ["kept", "queued and kept"]
+
+
+@pytest.mark.setups("sqlite")
+@pytest.mark.usefixtures("by_hand")
+def test_the_writes_are_sent_if_the_release_of_a_savepoint_has_committed_their_rows() -> None:
+    with transaction.atomic():
+        write("kept")
+    transaction.rollback()
+    transaction.set_autocommit(True)
+    assert texts() == ["kept", "queued and kept"]
+
+
+@pytest.mark.setups("sqlite")
+@pytest.mark.usefixtures("by_hand")
+def test_the_writes_are_discarded_if_the_commit_of_set_autocommit_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    Event.objects.create(text="undone")
+    with transaction.atomic():
+        write("undone")
+    monkeypatch.setattr(connection.connection.transaction, "_commit", Mock(side_effect=TransactionConflict("moved")))
+    with pytest.raises(OperationalError, match="moved"):
+        transaction.set_autocommit(True)
+    transaction.set_autocommit(True)
+    assert texts() == []
 
 
 def test_a_closed_connection_discards_the_writes() -> None:
