@@ -86,7 +86,9 @@ def notify(channel: str, payload: Any = None, *, using: str = DEFAULT_DB_ALIAS) 
             _TABLE.create(cursor)
         # The notice comes last: an error after it would make the caller send it twice.
         if newest > MOST_KEPT and random.random() < 0.01:
-            if connections[using].in_atomic_block:  # a long job must not lock rows that other senders delete too
+            # A long job must not lock rows that other senders delete too. But after a commit by hand, the deletion
+            # would begin another transaction.
+            if connections[using].in_atomic_block and connections[using].commit_on_exit:
                 send_after_commit(connections[using], partial(_delete_old, using, newest))
             else:
                 _delete_old(using, newest)

@@ -177,6 +177,21 @@ def test_a_transaction_deletes_old_notices_only_after_its_commit(monkeypatch: py
     assert connection.cursor().execute(stored).fetchall() == [("2",)]
 
 
+def test_no_deletion_of_old_notices_is_left_open_after_a_commit_by_hand(monkeypatch: pytest.MonkeyPatch) -> None:
+    notify("orders", 1)
+    monkeypatch.setattr(notices, "MOST_KEPT", 0)
+    monkeypatch.setattr(notices.random, "random", lambda: 0.0)
+    transaction.set_autocommit(False)
+    try:
+        with transaction.atomic():
+            notify("orders", 2)
+        transaction.commit()
+        assert not connection.connection.in_transaction
+    finally:
+        transaction.rollback()
+        transaction.set_autocommit(True)
+
+
 @pytest.mark.slow
 def test_more_than_a_page_comes_in_order() -> None:
     orders = listen("orders")
