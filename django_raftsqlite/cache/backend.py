@@ -41,10 +41,11 @@ class GroupCache(StandardCache):
       a key that was missed before then raise Unavailable.
 
     Deletions within a transaction are repeated after COMMIT. That spares the keys that the transaction has stored
-    since, and the next holder of a mutex:
+    since, locks, and the next holder of a mutex:
 
     - If the transaction itself took the key with ``add()``, an entry that another ``add()`` has made stays.
     - If the deleted entry is older, that holds only if neither ``add()`` followed its caller's miss of the key.
+    - Once ``delete_pattern()`` or ``clear()`` has deleted such an entry, their repetition spares all of that kind.
 
     Restoring the cache's own database leaves it empty.
 

@@ -25,6 +25,7 @@ from .statements import (
     ADD,
     ADD_AFTER_MISS,
     CLEAR,
+    DELETE_MUTEXES_LIKE,
     INCREASE,
     RELEASE,
     RENAME,
@@ -238,7 +239,7 @@ class StandardCache(BaseCache):
     ) -> bool:
         """Run ADD or UPDATE, and return whether it wrote. A ``lasting`` entry is not evicted before it expires."""
         name = self.make_key(key, version=version)
-        if self._misses.pop(name, None) is not None and sql == ADD:
+        if self._misses.pop(name, None) is not None and sql == ADD and not lasting:
             sql = ADD_AFTER_MISS
         written = self._put(sql, {key: value}, timeout, version, lasting=lasting)
         if written and sql != UPDATE and not self._is_own_session(key):
@@ -327,7 +328,7 @@ class StandardCache(BaseCache):
             moved = (new, self._milliseconds(DEFAULT_TIMEOUT), *self._keep(key, new, value))
             rows = self._write([(RENAME, (*moved, self._space, name, stored))], key)[-1].rows
         for deletions in transactions:
-            deletions.note_deleted({} if self._is_own_session(key) else {name: rows[0][1]})
+            deletions.note_deleted({} if self._is_own_session(key) else {name: rows[0][1]}, self._failures_of(key))
             deletions.note_stored([new])
 
     # ---- deleting
@@ -353,7 +354,8 @@ class StandardCache(BaseCache):
         rows: list[Any] = [row for result in done[-len(counted) :] for row in result.rows]
         origins = {name: origin for name, origin, alive in rows if alive}
         for deletions in transactions:
-            deletions.note_deleted({name: origins.get(name) for name in keys if not self._is_own_session(keys[name])})
+            repeated = {name: origins.get(name) for name in keys if not self._is_own_session(keys[name])}
+            deletions.note_deleted(repeated, self._failures_of(*(keys[name] for name in repeated)))
         return len(origins)
 
     def clear(self) -> None:
@@ -364,14 +366,12 @@ class StandardCache(BaseCache):
     def _delete_like(self, glob: str, asked: Asked) -> int:
         """Run a statement that deletes the keys of a pattern, and return their number."""
         transactions = self._deletions()
-        count = self._write([asked])[-1].rowcount
+        if not transactions:
+            return self._write([asked])[-1].rowcount
+        *_, mutexes, rest = self._write([(DELETE_MUTEXES_LIKE, (self._space, glob)), asked])
         for deletions in transactions:
-            deletions.note_pattern(glob)
-        return count
-
-    def _delete_again(self, statements: list[Asked]) -> None:
-        with self._failures:
-            self._write(statements)
+            deletions.note_pattern(glob, self._failures, had_mutex=mutexes.rowcount > 0)
+        return mutexes.rowcount + rest.rowcount
 
     # ---- shared helpers
 
@@ -396,7 +396,7 @@ class StandardCache(BaseCache):
         """Return this cache's record in each of the caller's open transactions."""
         if process_cache(self._alias).store.folder is None:
             return []
-        return open_deletions(self._alias, self._space, self._delete_again if create else None)
+        return open_deletions(self._alias, self._space, self._write if create else None)
 
     def _milliseconds(self, timeout: Any) -> int | None:
         seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout

@@ -122,6 +122,7 @@ RENAME = (
 )
 _DELETE = f"DELETE FROM raftsqlite_cache WHERE space = ? AND key IN ({{marks}}) RETURNING key, origin, {_ALIVE}"
 DELETE_LIKE = f"DELETE FROM raftsqlite_cache WHERE space = ? AND key GLOB ? AND {_ALIVE}"
+DELETE_MUTEXES_LIKE = f"{DELETE_LIKE} AND origin = {Origin.ADD:d} AND lasting = 0"
 CLEAR = "DELETE FROM raftsqlite_cache WHERE space = ?"
 CLEAR_ALL_PASSING = "DELETE FROM raftsqlite_cache WHERE lasting = 0"
 BURY = "DELETE FROM raftsqlite_cache WHERE expires <= min(?, raftsqlite_time())"
@@ -143,18 +144,27 @@ def deletes(space: str, keys: Sequence[str]) -> list[Asked]:
 
 
 def repeated_deletes(space: str, highest: Mapping[str, Origin]) -> list[Asked]:
-    """Return statements that delete each of these keys, unless its entry has a higher origin than the given one."""
+    """Return statements that delete each of these keys, unless its entry is a lock or has a higher origin."""
     statements = []
     for origin in Origin:
-        sql = f"DELETE FROM raftsqlite_cache WHERE space = ? AND key IN ({{marks}}) AND origin <= {origin:d}"
+        sql = (
+            f"DELETE FROM raftsqlite_cache WHERE space = ? AND key IN ({{marks}}) AND origin <= {origin:d}"
+            f" AND NOT (lasting AND origin = {Origin.ADD:d})"
+        )
         statements += _in_chunks(sql, space, sorted(key for key in highest if highest[key] is origin))
     return statements
 
 
-def repeated_pattern(space: str, glob: str, spared: Collection[str]) -> Asked:
-    """Return a statement that deletes the keys of a pattern, except for the ``spared`` ones, sessions and locks."""
+def repeated_pattern(space: str, glob: str, highest: Origin, spared: Collection[str]) -> Asked:
+    """Return a statement that deletes the keys of a pattern, up to the ``highest`` origin.
+
+    It leaves the ``spared`` keys, sessions and locks.
+    """
     marks = ", ".join("?" * len(spared))
-    sql = f"DELETE FROM raftsqlite_cache WHERE space = ? AND key GLOB ? AND lasting = 0 AND key NOT IN ({marks})"
+    sql = (
+        f"DELETE FROM raftsqlite_cache WHERE space = ? AND key GLOB ? AND lasting = 0 AND origin <= {highest:d}"
+        f" AND key NOT IN ({marks})"
+    )
     return sql, (space, glob, *sorted(spared))
 
 

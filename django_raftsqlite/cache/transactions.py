@@ -7,12 +7,14 @@ holder must keep it. The repeated statement tells the two apart by the :class:`~
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from typing import Any
+
+import apsw
 
 from ..backend.gateway import Gateway
 from ..backend.gateway.batches import GRACE_SECONDS
 from ..backend.gateway.connections import committing_connections, invalidations_of
 from ..core import exceptions
+from .failures import IGNORED, RAISED, Failures
 from .statements import Asked, Origin, repeated_deletes, repeated_pattern
 
 
@@ -21,7 +23,7 @@ class Deletions:
 
     ``_names`` has each deleted key, with the highest origin that the repetition removes. ``_patterns`` has each
     pattern, with the keys that the transaction has stored since. ``_added`` are the keys that it has taken by
-    ``add()``.
+    ``add()``. A key in ``_names`` follows that rule, even if a pattern matches it.
     """
 
     def __init__(self, node: Gateway, space: str, write: Callable[[list[Asked]], object]) -> None:
@@ -31,13 +33,17 @@ class Deletions:
         self._write = write
         self._names: dict[str, Origin] = {}
         self._patterns: dict[str, set[str]] = {}
+        self._highest_in_patterns = Origin.ADD
         self._added: set[str] = set()
+        self._failures: Failures = IGNORED  # until a deletion comes whose errors are raised
 
     def __contains__(self, name: str) -> bool:
         return name in self._names
 
-    def note_deleted(self, found: Mapping[str, int | None]) -> None:
-        """Record deleted keys, each with the origin of the entry that it had."""
+    def note_deleted(self, found: Mapping[str, int | None], failures: Failures) -> None:
+        """Record deleted keys, each with the origin of the entry that it had, and what becomes of their errors."""
+        if failures is not IGNORED:
+            self._failures = RAISED
         for name, origin in found.items():
             if name in self._added:
                 self._names[name] = Origin.SET
@@ -46,8 +52,12 @@ class Deletions:
             else:
                 self._names.setdefault(name, Origin.ADD)
 
-    def note_pattern(self, glob: str) -> None:
+    def note_pattern(self, glob: str, failures: Failures, *, had_mutex: bool) -> None:
+        """Record a deleted pattern. It ``had_mutex`` if a plain ``add()`` had made any of its entries."""
+        if had_mutex:  # their keys may be too many to keep
+            self._highest_in_patterns = Origin.ADD_AFTER_MISS
         self._patterns[glob] = set()
+        self.note_deleted({name: None for name in self._added if apsw.strglob(glob, name) == 0}, failures)
 
     def note_stored(self, names: Collection[str]) -> None:
         """Spare keys that the transaction has stored since it deleted them."""
@@ -73,9 +83,12 @@ class Deletions:
     def repeat(self) -> None:
         """See Invalidation."""
         statements = repeated_deletes(self._space, self._names)
-        statements += [repeated_pattern(self._space, glob, spared) for glob, spared in self._patterns.items()]
+        for glob, stored in self._patterns.items():
+            spared = stored | self._names.keys()
+            statements.append(repeated_pattern(self._space, glob, self._highest_in_patterns, spared))
         if statements:
-            self._write(statements)
+            with self._failures:
+                self._write(statements)
 
 
 def open_deletions(alias: str, space: str, write: Callable[[list[Asked]], object] | None) -> list[Deletions]:

@@ -11,6 +11,8 @@ from fnmatch import fnmatchcase
 from itertools import permutations, product
 from typing import Any, NamedTuple
 
+from django_raftsqlite.cache.lock import _number
+
 from .history import KEYS, Call
 
 DEFAULT_TIMEOUT = 3000
@@ -26,6 +28,7 @@ class Entry(NamedTuple):
     value: int | str
     timeout: int | None
     made_by: str
+    is_lock: bool = False
 
 
 class Observed(NamedTuple):
@@ -45,24 +48,30 @@ class State:
     """The live entries, and what the open transaction has done to them.
 
     ``deleted`` has the keys whose deletion is repeated, each with the makers of the entries that are then spared.
-    ``patterns`` has the patterns, each with the keys that the transaction has stored since.
+    ``patterns`` has the patterns, each with the keys that the transaction has stored since. Once a pattern has
+    deleted an entry that was made by ``"add"``, they all spare those: that is ``had_mutex``.
     """
 
     entries: dict[str, Entry] = field(default_factory=dict)
     deleted: dict[str, frozenset[str]] = field(default_factory=dict)
     patterns: dict[str, frozenset[str]] = field(default_factory=dict)
     added: frozenset[str] = frozenset()
+    had_mutex: bool = False
 
     def copy(self) -> State:
-        return State(dict(self.entries), dict(self.deleted), dict(self.patterns), self.added)
+        return State(dict(self.entries), dict(self.deleted), dict(self.patterns), self.added, self.had_mutex)
 
     def repeated(self) -> State:
         """Return the state after the transaction's deletions were repeated."""
         return State({key: entry for key, entry in self.entries.items() if not self._is_doomed(key, entry)})
 
     def _is_doomed(self, key: str, entry: Entry) -> bool:
-        if key in self.deleted and entry.made_by not in self.deleted[key]:
-            return True
+        if entry.is_lock:
+            return False
+        if key in self.deleted:
+            return entry.made_by not in self.deleted[key]
+        if self.had_mutex and entry.made_by == "add":
+            return False
         return any(fnmatchcase(key, pattern) and key not in spared for pattern, spared in self.patterns.items())
 
 
@@ -108,6 +117,11 @@ class Effect:
             self._state.added |= {self._key}
         return True
 
+    def lock(self) -> bool:
+        if taken := self.add():
+            self._entries[self._key] = Entry(_number(self._key), self._timeout, "add", is_lock=True)
+        return taken
+
     def get_or_set(self) -> Any:
         if self._entry:
             return self._entry.value
@@ -128,15 +142,13 @@ class Effect:
         return sum(self._delete(key) for key in KEYS[:2])
 
     def delete_pattern(self) -> int:
-        keys = [key for key in self._entries if fnmatchcase(key, self._key) and not key.startswith(MOVED)]
-        for key in keys:
-            del self._entries[key]
+        count = self._delete_all([key for key in KEYS if fnmatchcase(key, self._key)])
         if self._observed.in_transaction:
             self._state.patterns[self._key] = frozenset(MOVED + key for key in KEYS)
-        return len(keys)
+        return count
 
     def clear(self) -> None:
-        self._entries.clear()
+        self._delete_all([*KEYS, *(MOVED + key for key in KEYS)])
         if self._observed.in_transaction:
             self._state.patterns["**"] = frozenset()
 
@@ -177,6 +189,19 @@ class Effect:
         if self._observed.in_transaction:
             self._state.deleted.pop(key, None)
             self._state.patterns = {pattern: spared | {key} for pattern, spared in self._state.patterns.items()}
+
+    def _delete_all(self, keys: Iterable[str]) -> int:
+        """Delete the keys of a pattern. One that the transaction has added counts as deleted by its name."""
+        count = 0
+        for key in keys:
+            entry = self._entries.get(key)
+            if self._observed.in_transaction and entry and entry.made_by == "add" and not entry.is_lock:
+                self._state.had_mutex = True
+            if key in self._state.added:
+                self._delete(key)
+            self._entries.pop(key, None)
+            count += bool(entry)
+        return count
 
     def _delete(self, key: str) -> bool:
         old = self._entries.pop(key, None)

@@ -16,6 +16,7 @@ WRITES = {
     "set_many": 1,
     "set_xx": 1,
     "add": 7,
+    "lock": 1.5,
     "get_or_set": 3,
     "delete": 8,
     "delete_many": 1,
@@ -32,7 +33,7 @@ FEATURES = (
     *WRITES,
     *BUFFERS,
     *("race", "fork", "transfer", "outage", "lapse", "elsewhere", "manual", "savepoint", "hook", "queue", "query"),
-    "stall",
+    *("stall", "raw"),
 )
 """What can be left out of the histories, to look past a fault that is known."""
 CLUSTER_EVERY = 8
@@ -83,14 +84,15 @@ class Author:
         weights = {"call": 22, "rival": 14, "queue": 7, "query": 2, "race": 3, "outage": 2}
         weights |= {"transfer": 1.5, "fork": 0.25, "lapse": 0.05}
         if depth == 0:
-            weights |= {"transaction": 4, "stall": 0.2}
+            weights |= {"transaction": 4, "stall": 0.5}
         else:
             weights |= {"write": 3, "hook": 3, "savepoint": 6 if depth < 3 else 0}
         match kind := self._choose(weights):
             case "transaction":
                 return self._transaction()
             case "savepoint":
-                how = self._choose({"atomic": 3, "manual": 1}) + self._random.choice([" released", " rolled back"])
+                maker = self._choose({"atomic": 3, "manual": 1, "raw": 1})
+                how = maker + self._random.choice([" released", " rolled back"])
                 return Step(kind, how, body=self._body(depth + 1, most=3))
             case "race":
                 return Step(kind, body=self._racers())
@@ -119,10 +121,23 @@ class Author:
     def _transaction(self) -> Step:
         ends = {"committed": 8, "rolled back": 1.5, "outage": 0.7}
         body = self._body(depth=1, most=7)
+        if self._random.random() < 0.15:
+            body = self._with_mutex(body)
         if self._random.random() < 0.8:
             body = (Step("write"), *body)
-        kinds = {"atomic": 7, "manual": 1, "fork": 0.1}
+        kinds = {"atomic": 7, "manual": 1, "fork": 0.1, "raw": 1}
         return Step("transaction", f"{self._choose(kinds)} {self._choose(ends)}", body=body)
+
+    def _with_mutex(self, body: tuple[Step, ...]) -> tuple[Step, ...]:
+        """Put among the steps, in this order: a key is added, it is deleted in some way, and a rival adds it."""
+        key = self._random.choice(self._keys)
+        deletion = self._choose(dict.fromkeys(("delete", "delete_many", "delete_pattern", "clear"), 1))
+        first, delete, second = (
+            Step("call", call=Call(name, key, next(self._values), None)) for name in ("add", deletion, "add")
+        )
+        taken = self._random.choice([first, Step("rival", "here", body=(first,))])
+        a, b, c = sorted(self._random.choices(range(len(body) + 1), k=3))
+        return (*body[:a], taken, *body[a:b], delete, *body[b:c], Step("rival", "here", body=(second,)), *body[c:])
 
     def _body(self, depth: int, most: int) -> tuple[Step, ...]:
         return tuple(self._step(depth) for _ in range(self._random.randint(1, most)))
@@ -142,7 +157,7 @@ class Author:
         name = self._choose(WRITES | dict.fromkeys(READS, 2.5))
         key = self._random.choice(PATTERNS if name == "delete_pattern" else self._keys)
         value = next(self._values)
-        timeout = self._random.choice(TIMEOUTS[:-1] if name == "get_or_set" else TIMEOUTS)
+        timeout = self._random.choice(TIMEOUTS[:-1] if name in {"get_or_set", "lock"} else TIMEOUTS)
         return Call(name, key, value if self._random.random() < 0.7 else f"v{value}", timeout)
 
 

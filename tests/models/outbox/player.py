@@ -34,6 +34,7 @@ CALLS: dict[str, Callable[[Any, Call], Any]] = {
     "set_many": lambda cache, call: cache.set_many(dict.fromkeys(KEYS[:2], call.value), call.timeout),
     "set_xx": lambda cache, call: cache.set(call.key, call.value, call.timeout, xx=True),
     "add": lambda cache, call: cache.add(call.key, call.value, call.timeout),
+    "lock": lambda cache, call: cache.lock(call.key, timeout=call.timeout).acquire(blocking=False, token=call.key),
     "get_or_set": lambda cache, call: cache.get_or_set(call.key, call.value, call.timeout),
     "delete": lambda cache, call: cache.delete(call.key),
     "delete_many": lambda cache, _: cache.delete_many(KEYS[:2]),
@@ -98,7 +99,7 @@ class Caller:
             self.missed |= {key: True for key in KEYS if key not in result}
         elif call.name == "set_many":
             self.missed |= dict.fromkeys(KEYS[:2], False)
-        elif call.name == "get_or_set" and result != call.value:
+        elif call.name == "lock" or (call.name == "get_or_set" and result != call.value):
             self.missed[call.key] = None
         elif call.name in {"set", "set_xx", "add", "get_or_set"}:
             self.missed[call.key] = False
@@ -289,6 +290,8 @@ class Player:
                     faults.enter_context(self._site.outage("refused"))
         except (Undo, HookFailed, OperationalError) as error:
             raised = type(error)
+        if kind == "raw" and end == "outage":
+            errors = {None}  # atomic() hides the errors of its rollback, so the failure is only logged
         assert raised in errors, f"the transaction raised {raised}, and not one of {errors}"
         hooks = caller.transaction.hooks
         caller.transaction = None

@@ -437,6 +437,48 @@ def test_a_repeated_deletion_spares_only_the_next_holder_of_a_mutex(
 
 
 @pytest.mark.usefixtures("site")
+@pytest.mark.parametrize("inside", [True, False])
+@pytest.mark.parametrize("delete", [GroupCache.clear, lambda cache: cache.delete_pattern("*[1]")])
+def test_a_repeated_pattern_spares_the_next_holder_of_a_mutex(
+    make: Callable[..., GroupCache], delete: Callable[[GroupCache], Any], inside: bool
+) -> None:
+    cache = make()
+    keys = ["mutex[1]", "filled[1]"]
+    if not inside:
+        assert all(cache.add(key, "own") for key in keys)
+    with writing():
+        if inside:
+            assert all(add_after_a_miss(cache, key, "own") for key in keys)
+        assert delete(cache) in {None, 2}
+        assert in_another_request(lambda: make().add("mutex[1]", "rival") and add_after_a_miss(cache, "other[1]", 0))
+        in_another_request(lambda: make().set("filled[1]", "stale"))
+    assert cache.get_many([*keys, "other[1]"]) == {"mutex[1]": "rival"}
+
+
+@pytest.mark.usefixtures("site")
+def test_a_repeated_deletion_spares_a_lock(cache: GroupCache) -> None:
+    lock = cache.lock("report")
+    with writing():
+        cache.delete("report")
+        assert in_another_request(lambda: cache.get("report") is None and lock.acquire())
+    assert lock.release()
+
+
+@pytest.mark.usefixtures("site")
+@pytest.mark.parametrize(("ignores", "key"), [(False, "denied"), (True, f"{SESSIONS}cached_db1")])
+def test_a_failed_repetition_is_hidden_only_if_each_deletion_would_hide_its_errors(
+    make: Callable[..., GroupCache], node: ProcessNode, monkeypatch: pytest.MonkeyPatch, ignores: bool, key: str
+) -> None:
+    with monkeypatch.context() as patch, writing():
+        make(IGNORE_EXCEPTIONS=True).delete("page")
+        patch.setattr(node.ordered(), "submit_groups", refuse)
+    with pytest.raises(OperationalError, match="was committed, but its deletions"), writing():
+        make(IGNORE_EXCEPTIONS=True).delete("page")
+        make(IGNORE_EXCEPTIONS=ignores).delete(key)
+        monkeypatch.setattr(node.ordered(), "submit_groups", refuse)
+
+
+@pytest.mark.usefixtures("site")
 def test_a_mutex_is_one_after_a_savepoints_rollback_and_after_its_holder_has_set_it(cache: GroupCache) -> None:
     with writing():
         with transaction.atomic(using="shop"):

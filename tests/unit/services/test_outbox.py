@@ -120,13 +120,15 @@ def test_a_conflict_that_rolls_the_transaction_back_discards_the_writes() -> Non
 
 
 @pytest.mark.setups("postgresql", "sqlite")
-@pytest.mark.parametrize("end", [lambda: transaction.set_rollback(True), lambda: connection.close()])
-def test_the_writes_before_a_raw_commit_are_sent_however_the_block_ends(end: Callable[[], None]) -> None:
+@pytest.mark.parametrize("closes", [False, True])
+def test_the_writes_before_a_raw_commit_are_sent_however_the_block_ends(closes: bool) -> None:
     with transaction.atomic():
         write("kept")
         run("COMMIT", "BEGIN")
         write("undone")
-        end()
+        transaction.set_rollback(True)
+        if closes:
+            connection.close()
     assert texts() == ["kept", "queued and kept"]
 
 
