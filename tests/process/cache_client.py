@@ -6,18 +6,23 @@ import ast
 import io
 import json
 import sys
+from pathlib import Path
 from typing import Any
 
+from tests.support.archives import unpacked
 from tests.support.sites import ROOT, Site
 
 CACHE = {"BACKEND": "django_raftsqlite.cache.GroupCache"}
 
 
 class Client:
-    """The test's handle on the process. ``hosts`` are the aliases whose nodes the process opens at startup."""
+    """The test's handle on the process. ``hosts`` are the aliases whose nodes the process opens at startup.
 
-    def __init__(self, settings: dict[str, Any], hosts: tuple[str, ...] = ()) -> None:
-        self._site = Site(ROOT)
+    ``release`` is the checkout or the wheel that it runs.
+    """
+
+    def __init__(self, settings: dict[str, Any], hosts: tuple[str, ...] = (), release: Path = ROOT) -> None:
+        self._site = Site(ROOT) if release == ROOT else Site(unpacked(release), path=[ROOT])
         self.process = self._site.open_pipes("-m", __name__, json.dumps(settings), *hosts)
 
     def __call__(self, code: str) -> Any:
