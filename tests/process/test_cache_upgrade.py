@@ -56,8 +56,8 @@ def shows(machine: Client, code: str, expected: Any) -> None:
 
 def fill(machine: Client) -> str:
     """Store each kind of entry, and return the cookies of a session."""
-    shows(machine, "cache.add('started', 1) in (True, False)", True)  # until then, that release drops writes
-    assert machine("cache.set_many({'page': 'x' * 100_000, 'hits': 0, 'gone': [1]}, 1000)") == []
+    # While its cluster starts, the previous release drops writes, and returns their keys.
+    shows(machine, "cache.set_many({'page': 'x' * 100_000, 'hits': 0, 'gone': [1]}, 1000)", [])
     assert machine("cache.add('mutex', 'held', None)") is True
     assert machine("cache.lock('report', timeout=1000).acquire()") is True
     cookies: str = machine("visit('login')")[1]
