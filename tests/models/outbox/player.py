@@ -156,7 +156,9 @@ class Player:
     def outage(self, step: Step, caller: Caller) -> None:
         with self._site.outage(step.how):
             observed = caller.ask(step.call)
-        if observed.result is CommitOutcomeUnknown:  # a call that has failed leaves nothing to repeat
+        if step.call.name == "lock" and observed.result in (CommitOutcomeUnknown, Unavailable):
+            assert later.flush(using=self._site.caches["here"])  # its release is queued, so it must be gone then
+        elif observed.result is CommitOutcomeUnknown:  # a call that has failed leaves nothing to repeat
             self._dictionary.observe([observed._replace(result=UNSEEN, in_transaction=False)], perhaps=True)
         elif observed.result is not Unavailable:
             self._dictionary.observe([observed])
