@@ -129,8 +129,8 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         from .backend.postgresql.raw import entry  # noqa: PLC0415
 
         self.compatibility = "postgresql"
-        self.features_class = features.DatabaseFeatures
-        self.ops_class = operations.DatabaseOperations
+        self.features_class = _combined(self.features_class, features.DatabaseFeatures)
+        self.ops_class = _combined(self.ops_class, operations.DatabaseOperations)
         self._prepare_raw = entry.statement
         self._own_editor = schema.DatabaseSchemaEditor
         self.SchemaEditorClass = _combined(self.SchemaEditorClass, self._own_editor)
