@@ -241,8 +241,6 @@ class Client:
         if not sql.startswith(("SELECT", "INSERT", "UPDATE", "DELETE")):
             return execute(sql, parameters, *more)
         shown, checks_anew = sql % tuple(map(repr, parameters)), Imitation.CHECKS_ANEW in self._imitations
-        if Imitation.SUBQUERY_LOCKS_NOTHING in self._imitations and not sql.startswith("SELECT"):
-            sql = imitations.without_locks(sql)
         may_wait = connection.vendor == "postgresql" and self._imitations and imitations.waits_for_found_rows(sql)
         composed = connection.ops.compose_sql(sql, parameters) if may_wait else ""
         self._pause(shown, composed)

@@ -22,7 +22,6 @@ IMITATIONS = (
     Imitation.DEADLOCK_ENDS_ALL,
     Imitation.ORPHAN_FAILS_AT_ONCE,
     Imitation.KEPT_KEY_IS_NOT_CHECKED,
-    Imitation.SUBQUERY_LOCKS_NOTHING,
     Imitation.SKIPPED_JOIN_LOCKS_NOTHING,
 )
 

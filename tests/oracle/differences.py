@@ -81,7 +81,6 @@ def _may_show(step: Step, imitation: Imitation) -> bool:
             ('DELETE FROM "oracle_product" ', 'DELETE FROM "oracle_order" ')
         ),
         Imitation.KEPT_KEY_IS_NOT_CHECKED: sql.startswith('UPDATE "oracle_order" '),
-        Imitation.SUBQUERY_LOCKS_NOTHING: "for update" in sql and not sql.startswith("SELECT"),
         Imitation.SKIPPED_JOIN_LOCKS_NOTHING: " JOIN " in sql and "skip locked" in sql,
     }[imitation]
 

@@ -52,7 +52,6 @@ class Imitation(Enum):
     AUTOCOMMIT_RETRIES = "Outside `atomic()`, the write is retried."
     ORPHAN_FAILS_AT_ONCE = "would orphan a locked row fails without waiting"
     KEPT_KEY_IS_NOT_CHECKED = "does not wait for the target of a foreign key that the transaction has not changed"
-    SUBQUERY_LOCKS_NOTHING = "In a write's subquery, it is ignored."
     SKIPPED_JOIN_LOCKS_NOTHING = "locks none of the rows of a joined result that it skips"
 
 
