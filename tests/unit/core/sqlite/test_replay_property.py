@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 
 from django_raftsqlite.core.common.protocols import NEWEST
 from django_raftsqlite.core.sqlite.dry_run.speculative import SpeculativeConnection
-from django_raftsqlite.core.sqlite.entry import Item, Outcome, Statement, Status, result_digest, with_seen
+from django_raftsqlite.core.sqlite.entry import Counts, Item, Outcome, Statement, Status, result_digest, with_seen
 from django_raftsqlite.core.sqlite.errors import StatementError
 from django_raftsqlite.core.sqlite.text import traits
 from tests.support.dumps import dump
@@ -188,6 +188,8 @@ class Author:
                         del savepoints[at:]
                 continue
             one = self.statement(spoken)
+            if "changes()" in one.sql:  # the driver sends its connection's counters with such a statement
+                one = one._replace(counts=Counts(*(self.randomness.randrange(9) for _ in Counts._fields)))
             before = self.changes()
             try:
                 digest = result_digest(0, self.speculative.execute(one))
