@@ -501,7 +501,9 @@ def test_a_repeated_pattern_spares_what_the_transaction_has_stored_since(
     own = {f"own{number}": number for number in range(count)}
     with writing():
         delete(cache)
-        cache.set_many(own)
+        entries = list(own.items())
+        for start in range(0, count, 2000):  # each call has the database's timeout
+            cache.set_many(dict(entries[start : start + 2000]))
         in_another_request(lambda: cache.set("stale", 1))
     assert cache.get_many([*own, "stale"]) == own
 
