@@ -32,7 +32,8 @@ def site(tmp_path_factory):
 
 
 def test_a_decimal_that_raw_sql_has_left_unrounded_arrives_as_the_site_reads_it(site):
-    assert site("only('default', price='2.25')", "sql('default', 'UPDATE priced_item SET price = price / 2')", "1")
+    halve = "sql('default', 'UPDATE priced_item SET price = price / 2 /* sqlite */')"
+    assert site("only('default', price='2.25')", halve, "1")
     site.raft(OUT)
     assert site("[str(Item.objects.using(each).get().price) for each in ('default', 'pg')]") == ["1.13", "1.13"]
 

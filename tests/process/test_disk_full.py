@@ -136,7 +136,7 @@ def test_a_failed_transaction_names_the_full_disk_and_gives_its_room_back(
     alone: tuple[ClusterNode, SmallDisk, SmallDisk],
 ) -> None:
     node, disk, temporary = alone
-    rows = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 30000) "
+    rows = "/* sqlite */ WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 30000) "
     for full, other, query in [
         (disk, temporary, rows + "INSERT INTO t SELECT zeroblob(1000) FROM n"),
         (temporary, disk, rows + "INSERT INTO t SELECT zeroblob(4000) || i FROM n ORDER BY 1"),
