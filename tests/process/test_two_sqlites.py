@@ -19,7 +19,10 @@ SCHEMA = [
 ]
 ORDINARY = [
     ["INSERT INTO item (name, price) VALUES ('one', 0.1), ('two', 2)"],
-    ["UPDATE item SET price = price * 3 WHERE id = 1", "UPDATE item SET name = name || price WHERE id = 1"],
+    [
+        "UPDATE item SET price = price * 3 WHERE id = 1",
+        "UPDATE item SET name = name || price WHERE id = 1 /* sqlite */",
+    ],
     ["SAVEPOINT s", "DELETE FROM item", "ROLLBACK TO s", "RELEASE s", "UPDATE item SET price = 7 WHERE id = 2"],
     [SERIES.format(1500) + "INSERT INTO item (name, price) SELECT 'n' || n, n FROM s"],
     ["DELETE FROM item WHERE id > 10"],

@@ -8,7 +8,11 @@ from typing import Any
 
 from django_raftsqlite import base
 from django_raftsqlite.backend.creation import DatabaseCreation as OneNodeCreation
+from django_raftsqlite.backend.web import shared_folders
 from raftsuite.groups import GROUPS, start_group, stop_group
+
+# The nodes share all folders. The other nodes run without Django, so they cannot show that by their marks.
+shared_folders._is_on_the_network = lambda _path: True
 
 
 class DatabaseCreation(OneNodeCreation):
