@@ -230,7 +230,7 @@ def test_all_advice_runs_and_each_stored_value_survives_it(databases: Databases)
 
     def stored() -> dict[Any, str]:
         names = [name for (name,) in sql("SELECT name FROM pragma_table_info('random_row')")]
-        rows = ((name, *row) for name in names for row in sql(f"SELECT 0 + id, +{name} FROM random_row"))
+        rows = ((name, *row) for name in names for row in sql(f"SELECT 0 + id, +{name} FROM random_row /* sqlite */"))
         return {(name, key): str(value).removesuffix(".0") for name, key, value in rows}
 
     rng, key, with_rows = random.Random(choose_seed()), ("id", models.AutoField(primary_key=True)), 0

@@ -10,9 +10,11 @@ from __future__ import annotations
 import hashlib
 import tempfile
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
+from django_raftsqlite.core.sqlite.determinism.functions import StatementCounters
 from django_raftsqlite.core.sqlite.dry_run.speculative import SpeculativeConnection
 from django_raftsqlite.core.sqlite.entry import Outcome, Result, Statement, result_digest
 from django_raftsqlite.core.sqlite.errors import StatementError
@@ -63,7 +65,8 @@ INTERACTIVE = (
 
 def seen(replica: Replica) -> list[Statement]:
     """The statements of a transaction with what their author saw."""
-    speculative = SpeculativeConnection(replica.path, REGISTRARS, durable=False)
+    with mock.patch.object(StatementCounters, "refuse_unknown"):  # that release sent no counters with a statement
+        speculative = SpeculativeConnection(replica.path, REGISTRARS, durable=False)
     speculative._judge.check = lambda _: None  # that release let a trigger read the counters
     writes = []
     try:
