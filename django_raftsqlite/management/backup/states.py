@@ -21,21 +21,11 @@ from ...core.node.log.archive_segments import ROOT, archives_in
 from ...core.node.registry import hosted_status, open_node
 from ...core.node.status_types import NodeStatus
 from ...ops.backups.archived_log import End, upload_seconds
-from ...ops.backups.keeping import (
-    DamagedBackup,
-    Fault,
-    Found,
-    choose,
-    doubtful_files,
-    find_backups,
-    index_in_name,
-    is_begun_before,
-    is_named_by,
-)
+from ...ops.backups.keeping import DamagedBackup, Fault, Found, choose, doubtful_files, find_backups, is_named_by
 from ...ops.backups.manifest import Manifest
 from ...ops.backups.ownership import Owner, OwnerDescription, last_of
 from ...ops.backups.places import Place, PlaceError
-from ...ops.backups.planner import NEWEST, Target, UnreachableTarget
+from ...ops.backups.planner import NEWEST, Target, UnreachableTarget, may_supersede
 from ...ops.backups.point_in_time import Kept, replay
 from ...ops.backups.restoring import TIMEOUT_SECONDS, fetch_backup
 from ...ops.backups.taking import edits_in
@@ -354,8 +344,7 @@ class States:
     def _refuse_if_superseded(self, chosen: Manifest) -> None:
         """Raise CommandError if a finished backup that cannot be used may be newer than the chosen one."""
         for each in self.doubtful:
-            has_later_index = is_named_by(each.name, self.owner) and (index_in_name(each.name) or 0) > chosen.index
-            if has_later_index or not is_begun_before(each.name, chosen.moment):
+            if may_supersede(each, chosen, self.owner):
                 raise CommandError(
                     f"nothing was changed: {each.name} may be newer than {chosen.file}, but {each.problem}. Choose a "
                     f"time with --to, or accept the loss of the writes since {chosen.time}: name that earlier backup"
@@ -363,7 +352,7 @@ class States:
 
     def _report_newer_backups(self, chosen: Manifest) -> None:
         for each in self.found if self.name is None else ():
-            if each.manifest is None and not is_begun_before(each.name, chosen.moment):
+            if each.manifest is None and may_supersede(each, chosen, self.owner):
                 self.cluster.warn(f"Warning: {each.name} may be newer than {chosen.file}, but {each.problem}.")
             elif each.manifest is not None and each.manifest.moment > chosen.moment:
                 self.cluster.inform(

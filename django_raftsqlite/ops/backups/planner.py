@@ -14,9 +14,9 @@ from typing import NamedTuple
 
 from .archived_log import End, Summary
 from .catalogue import Catalogue, Segment
-from .keeping import Fault, Found, index_in_name, is_begun_before
+from .keeping import Fault, Found, index_in_name, is_begun_before, is_named_by
 from .manifest import Manifest
-from .ownership import Left, last_of
+from .ownership import Left, Owner, OwnerDescription, last_of
 from .times import clock_of, time_of, written
 
 Summaries = Callable[[Segment], Summary | None]
@@ -188,6 +188,21 @@ def needed(history: History) -> set[Segment]:
     """
     logs = map(history.log, history.log_names())
     return {piece.segment for log in logs for piece in log.between(log.backups[0].index)}
+
+
+def may_supersede(file: Found, backup: Manifest, owner: Owner) -> bool:
+    """Return whether a file that cannot be used may hold a later state than a backup, as far as its name tells.
+
+    No log follows the one that a database archives now. So there, its own files go by their indexes, whatever the
+    clocks said. Elsewhere, a later log may have used an index again, and a later date counts too.
+    """
+    if is_named_by(file.name, owner):
+        if (index_in_name(file.name) or 0) > backup.index:
+            return True
+        is_current = backup.archive is not None and last_of(backup.archive, owner.left) == owner.archive
+        if is_current and owner.whose(backup) is OwnerDescription.OWN:
+            return False
+    return not is_begun_before(file.name, backup.moment)
 
 
 # From a backup to an index ----------------------------------------------------------------------------------------

@@ -180,7 +180,7 @@ class Site:
             is_done = (archive["index"] or 0) >= status["commit_index"] == status["applied_index"]
             if archive["name"] and (is_done or (archive["problem"] and not despite_problems)):
                 return status
-            require(time.monotonic() < deadline, "a bad file stops no upload", archive)
+            require(time.monotonic() < deadline, "a bad file stops no upload", status)
             time.sleep(0.001)
 
     def outgrow_the_log(self) -> None:

@@ -12,15 +12,24 @@ from django_raftsqlite.core.node.log.archive_segments import SegmentName
 from django_raftsqlite.ops.backups.catalogue import Catalogue, Problem, Segment, Stored
 from django_raftsqlite.ops.backups.keeping import Fault, Found
 from django_raftsqlite.ops.backups.manifest import Manifest
-from django_raftsqlite.ops.backups.ownership import Left
-from django_raftsqlite.ops.backups.planner import NEWEST, History, Target, UnreachableTarget, needed, plan, restorable
+from django_raftsqlite.ops.backups.ownership import Left, Owner
+from django_raftsqlite.ops.backups.planner import (
+    NEWEST,
+    History,
+    Target,
+    UnreachableTarget,
+    may_supersede,
+    needed,
+    plan,
+    restorable,
+)
 from tests.support.backups import MANIFEST
 from tests.support.seeds import choose_seed
 
 FIRST, SECOND = "a" * 32, "b" * 32
 
 
-def backup(index: int, archive: str = FIRST, **changes: object) -> Manifest:
+def backup(index: int, archive: str | None = FIRST, **changes: object) -> Manifest:
     return replace(MANIFEST, file=f"at-{index}.sqlite3", index=index, archive=archive, **changes)
 
 
@@ -93,3 +102,22 @@ def test_an_earlier_archive_does_not_stand_in_for_one_whose_only_manifest_is_bro
     for target in (NEWEST, Target(7)):
         with pytest.raises(UnreachableTarget, match="it is not JSON"):
             plan(past, target)
+
+
+@pytest.mark.parametrize(
+    ("name", "archive", "supersedes"),
+    [
+        ("29990101T000000Z-4-cccccccc", FIRST, False),
+        ("20000101T000000Z-6-cccccccc", FIRST, True),
+        ("29990101T000000Z-4-cccccccc", SECOND, True),
+        ("29990101T000000Z-4-cccccccc", None, True),
+        ("20000101T000000Z-4-cccccccc", SECOND, False),
+        ("29990101T000000Z-4-eeeeeeee", FIRST, True),
+    ],
+)
+def test_a_broken_backups_date_counts_unless_it_is_an_own_one_and_the_chosen_one_is_of_the_current_log(
+    name: str, archive: str | None, supersedes: bool
+) -> None:
+    owner = Owner("default", backups=frozenset({"c" * 32, "d" * 32}), archive=archive and FIRST)
+    broken = Found(f"default-{name}.sqlite3", None, "it is not JSON", Fault.NOT_UNDERSTOOD)
+    assert may_supersede(broken, backup(5, archive, id="d" * 32), owner) is supersedes
