@@ -58,7 +58,7 @@ class Action(IntEnum):
     WAIT = 0
     """Grant the locks in their order, then the ids. Rather than wait with an outdated row, list the granted ones."""
     WAIT_WITH_BACKOFF = 1
-    """The same for a migration, which lets new transactions pass while old ones take long."""
+    """The same for a migration, which is told whenever it begins to let new transactions pass."""
     NOWAIT = 2
     """Grant all locks at once, or none."""
     SKIP = 3

@@ -425,23 +425,31 @@ class LockManager:
             self._end(holder, "the database was restored while it was open")
 
     def tick(self) -> None:
-        """End silent transactions and deadlocks, and let new transactions pass a migration that waits too long."""
+        """End silent transactions and deadlocks, and let newcomers pass a wait for a table that takes too long."""
         for name, each in (self.recovery.hinted | self._holders).items():
             is_spared = each.owner.has_greenlets and not (each.is_wanted or each.call or self.queues.tables)
             if self.now - each.renewed > (UNWANTED_LOCK_EXPIRY_SECONDS if is_spared else ROW_LOCK_EXPIRY_SECONDS):
                 self.revoke(name)
         for holder in self.queues.back_off(self.now):
-            self._send_notice(holder, Reply.OUTLASTED)
+            if holder.call is not None and holder.call.action is Action.WAIT_WITH_BACKOFF:
+                self._send_notice(holder, Reply.OUTLASTED)
             self._wake(())
         if self.now >= self._searched + SEARCH_SECONDS:
             self._searched = self.now
             while cycle := self._find_deadlock():
-                if retainer := next((each for each in cycle if each.retained), None):
-                    self._wake(self._reduce(retainer, list(retainer.retained)))
-                    continue
-                waits = ", which waits for ".join(map(str, cycle[1:]))
-                why = f"deadlock detected: {cycle[0]} waits for {waits}, which waits for transaction {cycle[0].id}"
-                self.revoke(cycle[0].owner.name, why)
+                self._break(cycle)
+
+    def _break(self, cycle: list[Holder]) -> None:
+        """End a deadlock. It costs a transaction only if no retained row and no order of arrival is part of it."""
+        if retainer := next((each for each in cycle if each.retained), None):
+            self._wake(self._reduce(retainer, list(retainer.retained)))
+        elif queued := next(filter(self.queues.is_behind_table_wait, cycle), None):
+            self.queues.let_pass(queued)
+            self._advance(queued)
+        else:
+            waits = ", which waits for ".join(map(str, cycle[1:]))
+            why = f"deadlock detected: {cycle[0]} waits for {waits}, which waits for transaction {cycle[0].id}"
+            self.revoke(cycle[0].owner.name, why)
 
     def _blockers_of(self, waiters: list[Holder]) -> dict[Holder, list[Holder]]:
         """Map each blocked waiter to the holders that it waits for, except those that are already revoked."""

@@ -10,18 +10,23 @@ from ..messages.locks import Action
 from .lock_table import Holder, LockTable
 
 BLOCKING_SECONDS = 1.0
-"""The time for which a migration at first keeps new transactions out, so that the open ones can end."""
+"""The time for which a wait for a table at first keeps newcomers out, so that the table's holders can end."""
 BACKOFF_FACTOR = 3
-"""The growth of that time whenever small transactions outlast it."""
+"""The growth of that time whenever holders outlast it. The first job among them counts as an exception."""
 
 
 @dataclass(slots=True)
 class TableWait:
-    """A wait for a whole table, behind which new transactions queue unless some holders have outlasted it."""
+    """A wait for a whole table, behind which newcomers to that table queue unless some holders have outlasted it.
+
+    The ``passing`` transactions do not queue either, since that would be a deadlock.
+    """
 
     began: float
     seconds: float
     outlasting: list[Holder] = field(default_factory=list)
+    passing: set[Holder] = field(default_factory=set)
+    has_met_job: bool = False
 
 
 class LockQueues:
@@ -69,14 +74,21 @@ class LockQueues:
                     del self.rows[row]
 
     def ahead_of(self, holder: Holder) -> list[Holder]:
-        """Return the waiters for whole tables behind which a transaction without locks must queue."""
-        call = holder.call
-        if call is None or holder.held or not call.is_new or holder in self.table_waits:
+        """Return the waiters for whole tables behind which a transaction must queue."""
+        if holder in self.table_waits or not (tables := _entered_tables(holder)):
             return []
-        if not (tables := {each.table for each in call.locks[holder.position :]} | {each.table for each in call.ids}):
-            return []
-        waiters = (waiter for waiter, wait in self.table_waits.items() if not wait.outlasting)
-        return [each for each in waiters if each.wanted and each.wanted.table in {"", *tables}]
+        waits = self.table_waits.items()
+        waiters = (waiter for waiter, wait in waits if not wait.outlasting and holder not in wait.passing)
+        return [each for each in waiters if each.wanted and each.wanted.table in tables]
+
+    def let_pass(self, holder: Holder) -> None:
+        """Let a transaction go ahead of the waiters for whole tables behind which it queues."""
+        for waiter in self.ahead_of(holder):
+            self.table_waits[waiter].passing.add(holder)
+
+    def is_behind_table_wait(self, holder: Holder) -> bool:
+        """Return whether only the order of arrival keeps a waiter from asking for its locks."""
+        return holder in self.tables and bool(self.ahead_of(holder))
 
     def blockers(self, holder: Holder) -> list[Holder]:
         """Return those for whom a holder waits."""
@@ -85,14 +97,33 @@ class LockQueues:
         return (self.ahead_of(holder) if holder in self.tables else []) or self._table.blockers(holder.wanted, holder)
 
     def back_off(self, now: float) -> Iterator[Holder]:
-        """Yield each migration that has kept new transactions out for long enough, and now lets them pass."""
+        """Yield each waiter for a table that has kept newcomers out for long enough, and now lets them pass."""
         for holder, wait in list(self.table_waits.items()):
-            if holder.call is not None and holder.call.action is Action.WAIT_WITH_BACKOFF:
-                blockers = self.blockers(holder)
-                if wait.outlasting:
-                    wait.began = now
-                    wait.outlasting = [each for each in wait.outlasting if each in blockers]
-                elif blockers and now >= wait.began + wait.seconds:
-                    wait.outlasting = blockers
-                    wait.seconds *= 1 if any(each.owner.is_job for each in blockers) else BACKOFF_FACTOR
-                    yield holder
+            blockers = self.blockers(holder)
+            if wait.outlasting:
+                wait.began = now
+                wait.outlasting = [each for each in wait.outlasting if each in blockers]
+            elif blockers and now >= wait.began + wait.seconds:
+                wait.outlasting = blockers
+                if not wait.has_met_job and any(each.owner.is_job for each in blockers):
+                    wait.has_met_job = True
+                else:
+                    wait.seconds *= BACKOFF_FACTOR
+                yield holder
+
+
+def _entered_tables(holder: Holder) -> set[str]:
+    """Return the tables in which a request would take its owner's first lock. "" stands for the whole database.
+
+    A transaction that has locks elsewhere counts only if it is ready to wait, and is not under the write lease.
+    """
+    if (call := holder.call) is None:
+        return set()
+    locks = call.locks[holder.position :]
+    with_ids = {each.table for each in call.ids}
+    if not holder.held:
+        tables = with_ids.union(each.table for each in locks)
+        return {"", *tables} if tables and call.is_new else set()
+    if call.action is not Action.WAIT or call.lease or "" in holder.held:
+        return set()
+    return with_ids.union(each.table for each in locks if each.mode & LOCKED).difference(holder.held)
