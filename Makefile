@@ -206,6 +206,9 @@ bench-endurance: $(INSTALLED)  ## Memory, files, threads and disk of three machi
 	$(BIN)/python -m pip install --quiet -c constraints.txt -r benchmarks/real/requirements.txt
 	$(BIN)/python -m benchmarks.endurance --minutes $(or $(MINUTES),60)
 
+bench-wide: $(INSTALLED)  ## Everyday calls, small and large, beside PostgreSQL with two standbys: ONLY=bulk. WHEEL=file adds a release.
+	$(BIN)/python -m benchmarks.wide $(if $(ONLY),--only '$(ONLY)') $(if $(WHEEL),--wheel $(WHEEL))
+
 bench-orm: $(INSTALLED)  ## Single ORM calls on the same databases; then cache and notices, beside Redis.
 	$(BIN)/python -m benchmarks.orm
 	$(BIN)/python -m benchmarks.cache

@@ -44,7 +44,10 @@ class PostgresqlGroup:
     kernel when this process dies without a word.
     """
 
-    def __init__(self, parent: Path, standbys: int = 2, network: Network | None = None) -> None:
+    def __init__(
+        self, parent: Path, standbys: int = 2, network: Network | None = None, *, has_locale: bool = False
+    ) -> None:
+        self._has_locale = has_locale
         self._network = network
         self._hosts = network.hosts if network else ["127.0.0.1"] * (1 + standbys)
         self._programs = find_programs()
@@ -70,10 +73,12 @@ class PostgresqlGroup:
         primary = self.folder / "primary"
         password = self.folder / "password"
         self._write(password, self._password)
+        if self._has_locale:
+            make_locale(self.folder)
         self._run(
             "initdb",
             *(f"--pgdata={primary}", f"--username={USER}", f"--pwfile={password}", "--auth=scram-sha-256"),
-            *("--encoding=UTF8", "--locale=C", "--no-instructions"),
+            *("--encoding=UTF8", f"--locale={'en_US.UTF-8' if self._has_locale else 'C'}", "--no-instructions"),
         )
         with (primary / "pg_hba.conf").open("a") as rules:
             rules.write("host all,replication all samenet scram-sha-256\n")
@@ -133,7 +138,7 @@ class PostgresqlGroup:
     def _run(self, program: str, *words: str) -> str:
         done = subprocess.run(
             [*self._prefix(), self._programs / program, *words],
-            env={**os.environ, **self.environment},
+            env={**os.environ, **self.environment, "LOCPATH": str(self.folder)},
             cwd=self.folder,
             capture_output=True,
             text=True,

@@ -33,6 +33,7 @@ class Site:
     database: dict[str, Any]
     package: Path = ROOT
     has_locale: bool = False
+    benchmark: str = "benchmarks.grown"  # the package that has the settings and the worker
 
     def changed(self, name: object, **options: Any) -> Site:
         """Return the site with another ``NAME``, and more ``OPTIONS``."""
@@ -41,8 +42,8 @@ class Site:
 
     def environment(self, **others: Any) -> dict[str, str]:
         return os.environ | {
-            "GROWN_DATABASES": json.dumps({"default": self.database, **others}),
-            "DJANGO_SETTINGS_MODULE": "benchmarks.grown.settings",
+            "SHOP_DATABASES": json.dumps({"default": self.database, **others}),
+            "DJANGO_SETTINGS_MODULE": f"{self.benchmark}.settings",
             "PYTHONPATH": f"{self.package}:{ROOT}",
             "PYTHONSAFEPATH": "1",
         }
@@ -69,7 +70,7 @@ class Worker:
     """A process of the shop, which runs the functions of :mod:`.worker`."""
 
     def __init__(self, stack: ExitStack, site: Site) -> None:
-        self._process = site.start(stack, "benchmarks.grown.worker")
+        self._process = site.start(stack, f"{site.benchmark}.worker")
         stack.callback(
             self._process.communicate, timeout=30
         )  # a node that was killed checks its file at the next start

@@ -31,3 +31,13 @@ def test_the_shop_is_measured_and_drawn_and_leaves_no_files(tmp_path, contender,
     assert "the stock matches the orders" in done.stdout
     assert label in ElementTree.parse(chart).getroot().itertext()
     assert list(tmp_path.iterdir()) == [chart]
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.soak
+def test_everyday_calls_are_measured_and_give_postgresqls_answers():
+    command = [sys.executable, "-m", "benchmarks.wide", "--rounds=1", "--only=savepoints"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.count("savepoints that roll back") == 2
+    assert "geometric mean" in done.stdout

@@ -1,0 +1,1 @@
+"""Everyday Django calls, small and large, beside PostgreSQL with two standbys."""

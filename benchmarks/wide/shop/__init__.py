@@ -1,0 +1,1 @@
+"""The shop whose models the calls use."""
