@@ -21,13 +21,14 @@ def asks_nobody() -> Any:
 
 
 def copies_and_dead_leaders(seed: int) -> Scenario:
-    """Again and again a member is away while the log is cut, and the leader dies while the storage is down."""
-    chance, faults = random.Random(f"copies {seed}"), []
-    for at in (0.5, 2.5, 4.5):
-        faults.append(Fault(at, "isolate", chance.randrange(3), lasts=0.7))
-        faults.append(Fault(at + 0.4, "storage_down", -1, lasts=round(chance.uniform(0.5, 1.2), 3)))
-        faults.append(Fault(round(at + chance.uniform(0.9, 1.1), 3), "kill", -1, lasts=chance.choice([0.3, 1.0])))
-    plain = Scenario(seed, 3, 6.5, (0.0005, 0.005), tuple(faults), clients=2, guests=0, keys=2, timeout=3.0)
+    """A member is away until the log is cut. It gets its copy while the storage is down, and the leader dies."""
+    chance, back = random.Random(f"copies {seed}"), 4.5
+    faults = (
+        Fault(0.5, "isolate", chance.randrange(3), lasts=back - 0.5),
+        Fault(back - 0.4, "storage_down", -1, lasts=2.0),
+        Fault(round(back + chance.uniform(0.5, 1.0), 3), "kill", -1, lasts=1.0),
+    )
+    plain = Scenario(seed, 3, back + 3, (0.0005, 0.005), faults, clients=2, guests=0, keys=2, timeout=3.0)
     return replace(plain, archive=True, log_entries=5)
 
 
