@@ -127,8 +127,10 @@ class Compaction:
         count = view.last_index - view.first_index
         size = self.log.log_bytes
         if self.log.must_truncate and view.commit_index > view.first_index:
+            # No hold can delay this, so it stops at the unlogged change: the archive may still need what follows.
+            changed = min(view.commit_index, max(self.log.edits, default=1) - 1)
             self._busy = True
-            self.worker.run(self.applier.sync, lambda result: self._synced(view.commit_index, result))
+            self.worker.run(self.applier.sync, lambda result: self._synced(changed, result))
             return
         if count <= slack * self.entries and size <= slack * limit:
             return

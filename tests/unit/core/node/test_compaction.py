@@ -45,7 +45,11 @@ class Log:
         return self.bytes_each * (self.last - self.first)
 
     bytes_each = 100
-    must_truncate = False
+    edits: tuple[int, ...] = ()
+
+    @property
+    def must_truncate(self) -> bool:
+        return any(self.first < each - 1 for each in self.edits)
 
     def index_beyond(self, size: int) -> int:
         return self.first + -(-size // self.bytes_each)
@@ -144,6 +148,13 @@ def test_a_member_that_lacks_what_was_cut_holds_nothing(log: Log) -> None:
     log.last, log.first, log.held = 3000, 1500, [700]
     log.look()
     assert log.cuts == [2000]
+
+
+def test_a_change_that_the_log_lacks_cuts_it_there_and_keeps_the_entries_that_follow(log: Log) -> None:
+    log.last, log.edits, log.held = 24, (5, 12), [22]
+    log.look()
+    log.look()
+    assert log.cuts == [11]
 
 
 def test_one_look_at_the_disk_at_a_time(log: Log) -> None:
