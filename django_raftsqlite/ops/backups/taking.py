@@ -85,6 +85,18 @@ def take_backup(
     return manifest
 
 
+def take_for_another_program(alias: str, config: NodeConfig, place: Place, name: str) -> Manifest:
+    """Take a backup that is yet to reach its storage, and so is not reported as the last one. Raises BackupFailed.
+
+    It has every acknowledged write, because the program could not say that it lacks some.
+    """
+    try:
+        open_node(config).read_barrier(timeout=config.timeout)
+    except Error as error:
+        raise BackupFailed(f"{error}. To back up what this machine has: manage.py raft backup") from error
+    return _BackupRun(alias, config, place, name, compress=False, progress=SILENT, schedule=None).take()
+
+
 def back_up_after_switch(config: NodeConfig, switched: int) -> None:
     """Take a backup if the newest in the archive's storage precedes the switch of SQLite at the index ``switched``.
 
