@@ -331,7 +331,7 @@ class Sender:
         """
         batches = [batch for batch, _ in together]
         try:
-            groups = self._submit(together, schema)
+            groups = self._submit(connection, together, schema)
         except LeaseLost:
             connection.forget_schema()
             return False
@@ -349,7 +349,9 @@ class Sender:
             batch.answers.set_result([from_statement(a) if isinstance(a, StatementError) else a for a in answers])
         return True
 
-    def _submit(self, together: list[tuple[Batch, list[Statement]]], schema: Schema) -> Iterator[Sequence[Answer]]:
+    def _submit(
+        self, connection: Connection, together: list[tuple[Batch, list[Statement]]], schema: Schema
+    ) -> Iterator[Sequence[Answer]]:
         """Send one request, and return the answers of each group of statements, in order."""
         batches = [batch for batch, _ in together]
         statements = [statement for _, of_batch in together for statement in of_batch]
@@ -359,7 +361,7 @@ class Sender:
             [size for batch in batches for size in batch.groups],
             timeout=max(max(batch.deadline for batch in batches) - monotonic(), MIN_WAIT_SECONDS),
             definitions=schema.definitions,
-            access=Access(sorted({lock for sql in texts for lock in schema.table_locks(sql)})),
+            access=Access(sorted({lock for sql in texts for lock in connection.table_locks(sql, schema)})),
             fences=batches[0].fences,
         )
         return iter(groups)

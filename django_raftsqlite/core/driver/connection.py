@@ -98,6 +98,7 @@ class Connection:
         self.run_many = self._executor.run_many
         self._counting = self._executor.counting
         self.batchable_statement = self._executor.batchable_statement
+        self.table_locks = self._executor.table_locks
         self.write_observers = self._executor.write_observers  # Each is called with the SQL of every write.
         self.schema = self._readers.schema
         self.forget_schema = self._readers.forget_schema

@@ -29,7 +29,7 @@ from ..node.messages.locks import Access
 from ..sqlite.determinism.capabilities import c_functions_of_statement
 from ..sqlite.determinism.connections import SQLiteConnection
 from ..sqlite.determinism.functions import NO_ROW
-from ..sqlite.entry import Base, Counts, Fence, Parameters, Result, Statement
+from ..sqlite.entry import Base, Counts, Fence, Parameters, Result, RowLock, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.sql import pragmas
 from ..sqlite.sql.classify import Classified, Kind, classify, classify_read, may_count, private_names
@@ -287,6 +287,10 @@ class Executor:
             raise_if_interruption(error)
         return None
 
+    def table_locks(self, sql: str, schema: Schema) -> list[RowLock]:
+        """Return the locks that a direct write must not meet."""
+        return schema.table_locks(self._idle_reader, sql)
+
     def _idle_reader(self) -> SQLiteConnection:
         return self._readers.idle().connection
 
@@ -520,7 +524,7 @@ class Executor:
             solo=classified.solo or not pragmas.get("foreign_keys", 1),
             definitions=schema.definitions,
             fences=self.fences,
-            access=Access(schema.table_locks(sql)),
+            access=Access(self.table_locks(sql, schema)),
         )
         began = monotonic()
         try:

@@ -46,6 +46,8 @@ class Rules(NamedTuple):
     """A name without quotes may have symbols and combining marks, as in SQLite."""
     hashes_written_rows: bool
     """Members with different SQLites compare the rows of a large write or a migration, and not its whole tables."""
+    steadies_counters: bool
+    """The values that a statement carries for `changes()` and `total_changes()` hold until it ends."""
 
 
 @cache
@@ -67,6 +69,7 @@ def rules_of(protocol: int) -> Rules:
         rebuilds_indexes=protocol >= 11,
         reads_whole_names=protocol >= 11,
         hashes_written_rows=protocol >= 11,
+        steadies_counters=protocol >= 11,
     )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache, wraps
-from itertools import dropwhile, islice, pairwise
+from itertools import dropwhile, islice
 from string import ascii_uppercase
 from typing import NamedTuple, TypeVar
 
@@ -180,20 +180,6 @@ def may_name_rowid(sql: str) -> bool:
     return _ROWID.search(sql) is not None
 
 
-def rowid_names_kept(sql: str) -> set[str]:
-    """Return the rowid's names that a write may assign, or an INSERT may return. The result may have too many."""
-    clauses = {"SELECT": False, "VALUES": False, "WHERE": False, "SET": True, "RETURNING": traits(sql).insert}
-    outer = dict(outer_tokens(sql))
-    found = set()
-    is_kept = True
-    for start, token in located_tokens(sql):
-        if start in outer and token.text.isascii():
-            is_kept = clauses.get(token.text.upper(), is_kept)
-        if is_kept and _ROWID.fullmatch(token.name):
-            found.add(folded(token.name))
-    return found
-
-
 def has_keyword(sql: str, keyword: str) -> bool:
     """Return whether a text has an upper-case keyword outside of strings, longer or quoted names, and comments."""
     return keyword in sql.upper() and re.search(rf"(?<![\w$:@]){keyword}(?![\w$])", masked(sql).upper()) is not None
@@ -227,20 +213,17 @@ def traits(sql: str) -> Traits:
     return Traits(verb, verb not in DML or "RETURNING" in upper or (verb == "REPLACE" and "WITH" in upper))
 
 
+@cached_if_short(2048)
+def first_word(sql: str) -> str:
+    """Return a statement's first token in upper case, or "" if it has none."""
+    return next((token.text.upper() for token in tokens(sql) if token.text != ";"), "")
+
+
 def _verb(sql: str) -> str:
-    verb = next((token.text.upper() for token in tokens(sql) if token.text != ";"), "")
+    verb = first_word(sql)
     if verb != "WITH":
         return verb
     return next((token.text.upper() for _, token in outer_tokens(sql) if token.text.upper() in QUERIES), verb)
-
-
-def hides_its_verb(sql: str) -> bool:
-    """Return whether a write has a common table expression whose name :func:`traits` takes for the verb."""
-    words = (token.text.upper() for _, token in outer_tokens(sql) if token.text != ";")
-    if next(words, "") != "WITH":
-        return False
-    verbs = [(before, word) for before, word in pairwise(["WITH", *words]) if word in QUERIES]
-    return next((place > 0 and word in DML for place, (before, word) in enumerate(verbs) if before == ")"), False)
 
 
 def quoted(name: str) -> str:

@@ -32,8 +32,17 @@ _PHYSICAL = (
     "(SELECT count(*) FROM (SELECT 2 AS pageno) JOIN dbstat USING (pageno))",
     "(SELECT count(*) FROM (SELECT 2 AS rootpage) NATURAL JOIN sqlite_schema)",
     "fts5_locale('de', 'Haus')",
+    "(SELECT count(*) FROM '_raftsqlite_meta')",
 )
-_LOOKALIKES = ("'changes()'", "'OR FAIL'", "x'ff00'", "'dbstat' /* fts5_locale( */", "NULL")
+_LOOKALIKES = (
+    "'changes()'",
+    "'OR FAIL'",
+    "x'ff00'",
+    "'dbstat' /* fts5_locale( */",
+    "NULL",
+    "'_raftsqlite_state'",
+    "(WITH dbstat (a) AS (VALUES (1)) SELECT count(*) FROM dbstat, json_each('[1]'))",
+)
 _LOGICAL = ("(SELECT count(*) FROM json_each('[1, 2]'))", "(SELECT count(*) FROM item)")
 _CONFLICTS = ("", "", "", " OR IGNORE", " OR REPLACE", " OR ABORT", " OR ROLLBACK", " OR FAIL", " or/**/fail")
 
@@ -97,6 +106,22 @@ class Grammar:
             return self._filled(self._random.choice(_SEARCH_WRITES))
         return self._filled(self._random.choice(_WRITES))
 
+    def after_search(self) -> list[Sql]:
+        """Return writes of the full-text table, whose own work SQLite puts off, and one that needs the counters."""
+        last = self._random.choice(_COUNTING_WRITES).replace("{counter}", self._random.choice(_COUNTERS))
+        return [*map(self._filled, [*self._random.choices(_SEARCH_WRITES, k=2), last])]
+
+    def content(self) -> list[Sql]:
+        """Return the life of a full-text table whose content is a view."""
+        value = self._value(is_stored=True)
+        view = self.name("content")
+        return [
+            Sql(f"CREATE VIEW {view} AS SELECT 1 AS rowid, {value.text} AS text", value.is_outside),
+            Sql(f"CREATE VIRTUAL TABLE found_in USING fts5(text, content={view})"),
+            Sql("INSERT INTO log (a, b) SELECT text, 5 FROM found_in"),
+            Sql("DROP TABLE found_in"),
+        ]
+
     def read(self) -> Sql:
         """Return a SELECT."""
         return Sql(self._random.choice(_READS))
@@ -136,6 +161,12 @@ _SEARCH_WRITES = (
     "INSERT INTO found VALUES (fts5_locale('de', 'Haus {i}'))",
     "INSERT INTO found VALUES ('one'), ('two')",
     "DELETE FROM found WHERE rowid = {i}",
+    "UPDATE found SET text = 'other' WHERE rowid <= {i}",
+)
+_COUNTING_WRITES = (
+    "INSERT INTO log (a, b) SELECT {counter}, 6",
+    "INSERT INTO item (name, n) VALUES ({i} + 6, {counter}), ({i} + 12, {counter})",
+    "REPLACE INTO keyed (name, n) VALUES ({i}, 0)",
 )
 _READS = (
     "SELECT changes()",

@@ -94,6 +94,8 @@ class History:
             self._insert_by_rowid: 2,
             self._write_a_locked_row: 1,
             self._hide_a_table: 1,
+            self._count_after_search: 20 * self._grammar.has_search,
+            self._read_content: 10 * self._grammar.has_search,
         }
         for step in self._random.choices(list(steps), list(steps.values()), k=STEPS):
             step()
@@ -153,8 +155,6 @@ class History:
 
     def _compare_lastrowid(self, sql: Sql, cursor: Any) -> None:
         with suppress(*[dbapi.NotSupportedError] * self._rowids_may_change):
-            if cursor.lastrowid is not None and cursor.lastrowid == self._plain.undone_rowid:
-                self._plain.rowid = cursor.lastrowid
             self._require(sql, cursor.lastrowid or 0, self._plain.rowid)
 
     def _require(self, sql: Sql, found: object, expected: object) -> None:
@@ -197,6 +197,15 @@ class History:
 
     def _define_and_use(self) -> None:
         for sql in self._grammar.first_use():
+            self._step(sql)
+
+    def _count_after_search(self) -> None:
+        for sql in [*[Sql("BEGIN")] * (not self._client.in_transaction), *self._grammar.after_search()]:
+            self._step(sql)
+
+    def _read_content(self) -> None:
+        view, *rest = self._grammar.content()
+        for sql in rest if self._step(view) else ():
             self._step(sql)
 
     def _use_while_lagging(self) -> None:

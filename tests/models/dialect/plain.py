@@ -25,8 +25,8 @@ def in_order(rows: Any) -> tuple[str, ...]:
 class Plain:
     """A database in memory. ``changes`` and ``rowid`` are the counters that the client's statements have left.
 
-    As the manual says, a failed write leaves the rowid as it was, unless it has kept rows. SQLite itself keeps
-    the ``undone_rowid`` instead, so that one is right too for a later INSERT that makes no rowid.
+    As the manual says, a failed write leaves the rowid as it was, unless it has kept rows. FTS5 puts its own
+    writes off until the next savepoint, and SQLite would count those within the next statement.
     """
 
     def __init__(self) -> None:
@@ -37,21 +37,19 @@ class Plain:
         """)
         self.changes = 0
         self.rowid = 0
-        self.undone_rowid: int | None = None
 
     def run(self, sql: str) -> Outcome:
         """Run a statement of the client."""
         connection = self.connection
+        connection.execute("SAVEPOINT flush; RELEASE flush")
         connection.execute("UPDATE own.numbers SET n = n WHERE n <= ?", (self.changes,))
         connection.set_last_insert_rowid(self.rowid)
         outcome = self.run_for_another(sql)
         if not sql.startswith(_DML) or outcome.error == "OperationalError":
             return outcome
         self.changes = connection.changes()
-        if (rowid := connection.last_insert_rowid()) != self.rowid:
-            is_kept = (self.changes or not outcome.error) and self._makes_rowids(sql)
-            self.undone_rowid = None if is_kept else rowid
-            self.rowid = rowid if is_kept else self.rowid
+        if (self.changes or not outcome.error) and self._makes_rowids(sql):
+            self.rowid = connection.last_insert_rowid()
         return outcome if outcome.error else outcome._replace(rowcount=self.changes)
 
     def _makes_rowids(self, sql: str) -> bool:

@@ -216,15 +216,20 @@ class StatementCounters:
         self._nothing: int | None = None
         # SQLite's changes() before the statement, and the value to report instead
         self._changes_baseline: tuple[int, int] | None = None
-        self._has_sink = False
+        self._has_sink = self._is_steady = False
+        self._sent: Counts | None = None
 
-    def restart(self, *, marked: bool = False) -> None:
+    def restart(self, *, marked: bool = False, steady: bool = False) -> None:
         """Reset all counters to 0 at the start of a transaction.
 
         With ``marked``, `last_insert_rowid()` is set to a sentinel instead, so that :meth:`inserted` can detect
         whether a row was inserted. Pass ``marked`` only from protocol version 3 on, where a statement that reads the
         rowid carries its own value and so never sees the sentinel.
+
+        With ``steady``, the counts that a statement carries hold until it ends. Otherwise they follow SQLite's own,
+        which also count the writes that a full-text table has put off until that statement.
         """
+        self._is_steady = steady
         self._nothing = NO_ROW if marked else None
         self._connection.set_last_insert_rowid(self._nothing or 0)
         _forget_changes(self._connection)
@@ -243,6 +248,7 @@ class StatementCounters:
             self._set_changes(~counts.changes)
         self._connection.set_last_insert_rowid(counts.rowid)
         self._changes_baseline = (self._connection.changes(), counts.changes) if counts.changes >= 0 else None
+        self._sent = counts if self._is_steady and counts.changes >= 0 else None
         self._start = self._connection.total_changes() - counts.total
 
     def _set_changes(self, count: int) -> None:
@@ -257,7 +263,11 @@ class StatementCounters:
 
     def end_statement(self) -> None:
         """Stop overriding `changes()` with the value from :meth:`continue_from`."""
-        self._changes_baseline = None
+        self._changes_baseline = self._sent = None
+
+    def forget_rowid(self) -> None:
+        """Make :meth:`inserted` report only later rows. SQLite may hold an undone rowid, or a virtual table's."""
+        self._connection.set_last_insert_rowid(NO_ROW)
 
     def inserted(self) -> int | None:
         """Return the rowid of the last inserted row, or None if none was inserted since ``restart(marked=True)``."""
@@ -286,6 +296,8 @@ class StatementCounters:
 
     def changes(self) -> int:
         """Implement `changes()`: return the row count of the last completed statement, also within a trigger."""
+        if self._sent is not None:
+            return self._sent.changes
         now = self._connection.changes()
         baseline = self._changes_baseline
         return baseline[1] if baseline is not None and baseline[0] == now else now
@@ -304,7 +316,7 @@ class StatementCounters:
 
     def total_changes(self) -> int:
         """Implement `total_changes()`, counting from :meth:`restart` or from the value of :meth:`continue_from`."""
-        return self._connection.total_changes() - self._start
+        return self._connection.total_changes() - self._start if self._sent is None else self._sent.total
 
 
 def register(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from itertools import takewhile
 from typing import Any
 
@@ -21,20 +21,15 @@ from ..lock_modes import KEY, LOCKED, PROBE, WHOLE
 from ..replay.digest import Recorder
 from ..replay.execution import run
 from ..sql.classify import markers
-from ..sql.direct_writes import redefined_names
+from ..sql.judgement import Judge, Judgement
 from ..sql.selects import locks_no_keys, parse_locking_select, split_key, tables_read
-from ..sql.table_keys import TableKeys
-from ..text import DDL, has_keyword, masked, target_table, traits
+from ..text import masked, traits
 from .commands import Replay
 from .pinned_rows import access_set
 from .touched_rows import KeysOf, TouchedRows
 
 _VERB = re.compile(r"\b(INSERT|UPDATE)\b(\s+OR\s+\w+)?", re.IGNORECASE)
 _UPSERT = re.compile(r"\bON\s+CONFLICT\s*(\(|DO\b)", re.IGNORECASE)
-_SKIPPING = re.compile(
-    r"\b((INSERT|UPDATE)\s+OR\s+IGNORE|DO\s+NOTHING|DO\s+UPDATE\b.*\bWHERE)\b", re.IGNORECASE | re.DOTALL
-)
-_NEXT_ROW = re.compile(r"\)\s*,\s*\(")
 _COLLISIONS = {apsw.SQLITE_CONSTRAINT_UNIQUE, apsw.SQLITE_CONSTRAINT_PRIMARYKEY, apsw.SQLITE_CONSTRAINT_ROWID}
 
 
@@ -55,14 +50,18 @@ def replay(connection: SQLiteConnection, command: Replay, prepare: Callable[[str
 
 
 def with_new_ids(
-    connection: SQLiteConnection, keys_of: KeysOf, execute: Callable[[Statement], Result], statement: Statement
+    connection: SQLiteConnection, keys_of: KeysOf, judgement: Judgement, execute: Callable[[], Result]
 ) -> Result:
-    """Execute a statement, and note in the result which ids it has used up."""
-    table = keys_of(target_table(statement.sql)) if traits(statement.sql).insert else None
+    """Execute a statement, and note in the result which ids it has used up, and only a rowid that it has made."""
+    if not judgement.is_insert:
+        return execute()
+    if not judgement.counters:  # such a statement gets its author's rowid
+        connection.counters.forget_rowid()
+    table = keys_of(judgement.target)
     if table is None or not table.automatic or table.name.startswith(service_tables.PREFIX):
-        return execute(statement)
+        return execute()
     before: Any = connection.execute(table.highest_id, (table.name,)).get
-    result = execute(statement)
+    result = execute()
     if (after := connection.execute(table.highest_id, (table.name,)).get) > before:
         result.new_ids = NewIds(table.name, table.automatic, before + 1, after, table.reservable)
     return result
@@ -81,6 +80,7 @@ class Locking:
         connection: SQLiteConnection,
         recorder: Recorder,
         keys_of: KeysOf,
+        judge: Judge,
         *,
         takes_locks: bool,
         is_view: bool = False,
@@ -88,43 +88,43 @@ class Locking:
         self._connection = connection
         self._recorder = recorder
         self._keys_of = keys_of
+        self._judge = judge
         self._takes_locks = takes_locks
         self._is_view = is_view
         self._contended: Collection[str] = ()
         self._assigned: defaultdict[str, set[int]] = defaultdict(set)  # the columns that each SQL text has changed
         self.undid_changes = False
 
-    def run(self, statement: Statement, contended: Collection[str] = ()) -> Result:
+    def run(self, statement: Statement, judgement: Judgement, contended: Collection[str] = ()) -> Result:
         """Run a statement. Raises StatementError, and the exceptions of APSW and of user functions.
 
         A large write locks single rows only near the ``contended`` tables, where "" stands for all.
         """
         self._contended = contended
         sql = statement.sql
-        kind = traits(statement.sql)
-        if kind.dml and not target_table(sql).startswith(("sqlite_", "_raftsqlite_")):
-            return self._write(statement)
-        if kind.verb == "SELECT" and markers(sql):
+        if judgement.operation and not judgement.target.startswith("sqlite_"):
+            return self._write(statement, judgement)
+        if markers(sql) and traits(sql).verb == "SELECT":
             return self._select(statement)
-        locks = self._whole(redefined_names(sql)) if kind.verb in DDL else None
+        locks = self._whole(judgement.redefined) if judgement.redefined else None
         result = run(self._connection, statement)
         result.access_set = AccessSet(locks) if locks else None
         return result
 
-    def _write(self, statement: Statement) -> Result:
+    def _write(self, statement: Statement, judgement: Judgement) -> Result:
         try:
             # Some errors leave a write's earlier rows, which would have no locks.
             with self._savepoint(keep=True) if self._takes_locks and not self._is_view else nullcontext():
-                result, touched = self._recorded(statement)
+                result, touched = self._recorded(statement, judgement)
         except apsw.ConstraintError as error:
             failure = convert_error(error)
             if failure.code in _COLLISIONS and self._connection.in_transaction:
-                failure.access_set = self._colliding(statement)
+                failure.access_set = self._colliding(statement, judgement)
             raise failure from error
         locks = touched.locks()
         found = touched.found()
-        if _may_have_skipped_rows(statement.sql, touched.target, result.rowcount):
-            colliding = self._colliding(statement, set(locks))
+        if judgement.may_have_skipped_rows(result.rowcount):
+            colliding = self._colliding(statement, judgement, set(locks))
             locks = [*colliding.locks, *locks]
             found = colliding.found or found
         result.access_set = AccessSet(locks, list(touched.references()), found=found)
@@ -137,33 +137,28 @@ class Locking:
                 result.access_set = result.access_set._replace(digest=touched.digest())
         return result
 
-    def _recorded(self, statement: Statement) -> tuple[Result, TouchedRows]:
-        all_rows = bool(self._contended) and self._may_meet_locks(statement.sql)
-        touched = TouchedRows(
-            self._connection, self._keys_of, statement.sql, all_rows=all_rows, only_small=self._is_view
-        )
+    def _recorded(self, statement: Statement, judgement: Judgement) -> tuple[Result, TouchedRows]:
+        all_rows = bool(self._contended) and self._may_meet_locks(judgement.target)
+        touched = TouchedRows(self._connection, self._keys_of, judgement, all_rows=all_rows, only_small=self._is_view)
         return touched.record(lambda: run(self._connection, statement), self._recorder.shadow), touched
 
-    def _may_meet_locks(self, sql: str) -> bool:
-        table = self._keys_of(target_table(sql))
+    def _may_meet_locks(self, target: str) -> bool:
+        table = self._keys_of(target)
         if table is None or table.has_triggers or table.cascades:
             return True
         return not {"", table.name, *(parent for parent, _, _ in table.parents)}.isdisjoint(self._contended)
 
-    def _colliding(self, statement: Statement, written: Collection[RowLock] = ()) -> AccessSet:
+    def _colliding(self, statement: Statement, judgement: Judgement, written: Collection[RowLock] = ()) -> AccessSet:
         """Return the probes of the rows with which a write has collided, since others may be changing those.
 
         SQLite does not say which rows they were, so the write is tried with OR REPLACE, which deletes them. Before it
         probes, an UPDATE locks its own rows, and an INSERT the ``written`` values before the first that it skipped.
         """
-        try:
-            with self._connection.counters.uncounted(), self._savepoint(keep=False):
-                touched = self._recorded(_replacing(statement))[1]
-        except (apsw.SQLError, apsw.ConstraintError, apsw.BindingsError):
-            return AccessSet([RowLock(target_table(statement.sql), WHOLE, PROBE)])  # any changed row counts
+        if (touched := self._replaced(_replacing(statement), judgement)) is None:
+            return AccessSet([RowLock(judgement.target, WHOLE, PROBE)])  # any changed row counts
         locks = touched.locks()
         rows = {row.lock: row for row in touched.rows}
-        if traits(statement.sql).insert:
+        if judgement.is_insert:
             kept = list(takewhile(written.__contains__, (lock for lock in locks if lock not in rows)))
         else:
             kept = [lock for lock, row in rows.items() if row.operation == "UPDATE"]
@@ -171,6 +166,16 @@ class Locking:
         own = {lock[:2] for lock in (*numbered, *written)}
         probes = (lock._replace(mode=PROBE) for lock in locks if lock[:2] not in own)
         return AccessSet([*kept, *probes], found=touched.found())
+
+    def _replaced(self, rewritten: Statement, original: Judgement) -> TouchedRows | None:
+        """Try a write with OR REPLACE. Return None if that fails, or if SQLite does not read the new text so."""
+        with suppress(apsw.SQLError, apsw.ConstraintError, apsw.BindingsError, StatementError):
+            judgement = self._judge.check(rewritten.sql)
+            is_same = (judgement.operation, judgement.target) == (original.operation, original.target)
+            if is_same and not (judgement.collisions.skips or judgement.is_upsert):
+                with self._connection.counters.uncounted(), self._savepoint(keep=False):
+                    return self._recorded(rewritten, judgement)[1]
+        return None
 
     @contextmanager
     def _savepoint(self, *, keep: bool) -> Iterator[None]:
@@ -223,17 +228,6 @@ class Locking:
     def _whole(self, candidates: Iterable[str], mode: int = LOCKED) -> list[RowLock]:
         """Return a lock on each of the names that is a table."""
         return [RowLock(name, WHOLE, mode) for name in sorted(candidates) if self._keys_of(name)]
-
-
-def _may_have_skipped_rows(sql: str, table: TableKeys | None, rowcount: int) -> bool:
-    """Return whether a write may have ignored a row that collides with another."""
-    kind = traits(sql)
-    upper = sql.upper()
-    has_clause = ("IGNORE" in upper or "CONFLICT" in upper) and _SKIPPING.search(masked(sql)) is not None
-    if kind.verb == "DELETE" or not (has_clause or (table is not None and table.ignores_collisions)):
-        return False
-    is_list = kind.insert and not (has_keyword(sql, "SELECT") or has_keyword(sql, "UNION"))
-    return not is_list or rowcount <= len(_NEXT_ROW.findall(masked(sql)))
 
 
 def _replacing(statement: Statement) -> Statement:

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from ..entry import AccessSet, Pinned, SQLiteValue
 from ..replay.write_sets import row_hash
 from ..sql.table_keys import TableKeys
-from ..text import quoted, replaces, traits
+from ..text import quoted
 from .touched_rows import TouchedRow, TouchedRows
 
 
@@ -104,7 +104,7 @@ def _has_lost_identities(touched: TouchedRows, table: TableKeys, rows: list[Touc
     operations = {row.operation for row in rows}
     # A row that REPLACE has put in its own place looks updated, but its deletion may have affected the other rows.
     affects = "UPDATE" in operations and len(touched.rows) > 1 and (table.cascades or table.uniques)
-    if affects and traits(touched.sql).insert and (table.replaces_rows or replaces(touched.sql)):
+    if affects and touched.judgement.is_insert and touched.judgement.collisions.replaces:
         return True
     return "DELETE" in operations and len(operations) > 1
 

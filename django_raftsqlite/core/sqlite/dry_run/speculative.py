@@ -22,7 +22,7 @@ from ..file.page_cache import WriterCache
 from ..replay.digest import MAX_MEMORY_BYTES, Recorder
 from ..replay.execution import run
 from ..replay.table_digest import ReachedTables
-from ..sql.dialect import Judge
+from ..sql.judgement import Judge, Judgement
 from ..sql.pragmas import StatePragmas
 from ..sql.table_keys import TableKeys, read_table_keys
 from ..tables import read_place
@@ -120,7 +120,9 @@ class SpeculativeConnection:
         """Record the changed rows of the transaction just begun. If it takes or meets locks, give it access sets."""
         self._takes_locks = takes_locks
         if takes_locks or meets_locks:
-            self._locking = Locking(self._connection, self._recorder, self._keys_of, takes_locks=takes_locks)
+            self._locking = Locking(
+                self._connection, self._recorder, self._keys_of, self._judge, takes_locks=takes_locks
+            )
         self._records = True
         self._reached = ReachedTables(self._connection) if self._has_foreign_functions else None
 
@@ -186,9 +188,10 @@ class SpeculativeConnection:
         try:
             if isinstance(command, Replay):
                 return replay(self._connection, command, self._prepare_replay)
-            self._judge.check(statement.sql)
+            judgement = self._judge.check(statement.sql)
             self._prepare(statement.sql)
-            return with_new_ids(self._connection, self._keys_of, partial(self._run, command), statement)
+            execute = partial(self._run, command, statement, judgement)
+            return with_new_ids(self._connection, self._keys_of, judgement, execute)
         except Exception as error:
             converted = convert_error(error)
             if converted.code == apsw.SQLITE_FULL and free_bytes(self._path.parent) < _FULL_BELOW_BYTES:
@@ -225,12 +228,12 @@ class SpeculativeConnection:
         if self._reached is not None and (verb in DML or verb in DEFINING):
             self._reached.note(sql, verb)
 
-    def _run(self, command: Command, statement: Statement) -> Result:
+    def _run(self, command: Command, statement: Statement, judgement: Judgement) -> Result:
         if isinstance(command, HashRows):
             return run(self._connection, statement, command.limit)
         if self._locking is None:
             return run(self._connection, statement)
-        return self._locking.run(statement, command.tables if isinstance(command, RecordRows) else ())
+        return self._locking.run(statement, judgement, command.tables if isinstance(command, RecordRows) else ())
 
     def _keys_of(self, table: str) -> TableKeys | None:
         if table not in self._keys:
@@ -297,7 +300,7 @@ class SpeculativeConnection:
             connection.execute("ROLLBACK")
 
     def _restart_counters(self) -> None:
-        self._connection.counters.restart(marked=True)
+        self._connection.counters.restart(marked=True, steady=True)
 
     def interrupt(self) -> None:
         """Interrupt the running statement. Any thread may call this method."""

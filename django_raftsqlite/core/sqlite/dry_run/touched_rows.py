@@ -20,8 +20,9 @@ from ..lock_modes import CHANGED, KEY, LOCKED, UNIQUE_VALUE, WHOLE
 from ..replay.digest import MAX_MEMORY_BYTES
 from ..replay.table_digest import hash_tables, stored_values
 from ..service_tables import DERIVED, IN_COMMIT_ORDER
+from ..sql.judgement import Judgement
 from ..sql.table_keys import TableKeys
-from ..text import folded, may_name_rowid, quoted, rowid_names_kept, target_table, traits
+from ..text import folded, quoted
 
 KeysOf = Callable[[str], TableKeys | None]
 
@@ -84,17 +85,17 @@ class TouchedRows:
     """
 
     def __init__(
-        self, connection: apsw.Connection, keys_of: KeysOf, sql: str, *, all_rows: bool, only_small: bool
+        self, connection: apsw.Connection, keys_of: KeysOf, judgement: Judgement, *, all_rows: bool, only_small: bool
     ) -> None:
         self._connection = connection
         self._keys_of = keys_of
-        self.sql = sql
+        self.judgement = judgement
         self._all_rows = all_rows
         self._only_small = only_small
         self._most_rows = lock_modes.MAX_ROWS if all_rows else LARGE_ROWS
         self._most_bytes = MAX_LARGE_BYTES if all_rows else MAX_MEMORY_BYTES
-        self.target = keys_of(target_table(sql))
-        self.keeps_rowids = _names_rowid(sql, self.target)
+        self.target = keys_of(judgement.target)
+        self.keeps_rowids = judgement.names_rowid and self.target is not None and self.target.hides_rowid
         self.is_large = self.is_escalated = False
         self.notices: list[TouchedRow] = []
         self._rowids: dict[tuple[str, int], None] = {}
@@ -115,7 +116,7 @@ class TouchedRows:
 
     def record(self, run: Callable[[], Result], shadow: frozenset[str]) -> Result:
         """Run the write by calling ``run``. Changes of the ``shadow`` tables are left out."""
-        if _only_adds_rows(self.sql, self.target):
+        if _only_adds_rows(self.judgement, self.target):
             return self._watch(run, shadow, None)
 
         def is_recorded(table: str) -> bool:
@@ -282,7 +283,7 @@ class TouchedRows:
         """Return the locks on the rows and on their new unique values, or on their tables."""
         if self._locks is not None:
             return self._locks
-        mode = LOCKED | CHANGED | (KEY if self.tables and traits(self.sql).verb == "DELETE" else 0)
+        mode = LOCKED | CHANGED | (KEY if self.tables and self.judgement.operation == "DELETE" else 0)
         locks = self._locks = [RowLock(table, WHOLE, mode) for table in sorted(self.tables)]
         for row in self.rows:
             locks.append(row.lock)
@@ -292,7 +293,7 @@ class TouchedRows:
 
     def found(self) -> Found | None:
         """Return the rows that an UPDATE or DELETE has found in its table, or None if they are not known."""
-        if (table := self.target) is None or self.tables or traits(self.sql).insert:
+        if (table := self.target) is None or self.tables or self.judgement.is_insert:
             return None
         keys = [table.identify(row.values) for row in self.rows if row.table.name == table.name]
         return Found({"": table.identity.expressions}, keys)
@@ -319,17 +320,10 @@ class TouchedRows:
         return parent.identity.key(parent.identify(rows[0])) if rows else None
 
 
-def _only_adds_rows(sql: str, table: TableKeys | None) -> bool:
+def _only_adds_rows(judgement: Judgement, table: TableKeys | None) -> bool:
     """Return whether a write certainly changes no existing row, and all its new rows have rowids."""
     plain = table is not None and table.reservable and not table.has_triggers
-    return plain and sql.startswith("INSERT INTO") and "CONFLICT" not in sql.upper()
-
-
-def _names_rowid(sql: str, table: TableKeys | None) -> bool:
-    """Return whether a write may set or return the rowid that its table has beside the primary key."""
-    if table is None or not table.hides_rowid or not may_name_rowid(sql):
-        return False
-    return bool({*map(quoted, rowid_names_kept(sql))}.difference(map(folded, table.columns)))
+    return plain and judgement.only_adds_rows
 
 
 def _at(values: Any, places: list[int]) -> Row:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -19,7 +20,7 @@ from ..file.private_connection import PrivateConnection
 from ..replay.digest import Recorder
 from ..replay.write_sets import hash_definition, reservation
 from ..service_tables import PREFIX
-from ..sql.dialect import Judge, refusals_of_schema
+from ..sql.judgement import Judge, refusals_of_schema
 from ..sql.pragmas import StatePragmas
 from ..sql.table_keys import TableKeys, read_table_keys
 from ..text import ONE_ROW, target_table
@@ -99,14 +100,16 @@ class View:
         self._pragmas.set_outside(pragmas)
         self.private.begin()
         self._pragmas.set_within(pragmas)
-        self._connection.counters.restart(marked=True)
+        self._connection.counters.restart(marked=True, steady=True)
         self.committed = self._pool.state_of(self.private.source)
         if self.committed.catalog is not self._catalog:
             self._catalog = self.committed.catalog
             self._connection.execute("SELECT 1 FROM sqlite_schema LIMIT 0")  # which loads the new schema
             self._recorder.schema_changed()
             self._judge.forget()
-        self._locking = Locking(self._connection, self._recorder, self._keys_of, takes_locks=True, is_view=True)
+        self._locking = Locking(
+            self._connection, self._recorder, self._keys_of, self._judge, takes_locks=True, is_view=True
+        )
 
     def _keys_of(self, table: str) -> TableKeys | None:
         return self.committed.catalog.keys_of(self._connection, table)
@@ -119,8 +122,9 @@ class View:
         try:
             if isinstance(command, Replay):
                 return replay(self._connection, command)
-            self._judge.check(command.sql)
-            return with_new_ids(self._connection, self._keys_of, self._locking.run, command)
+            judgement = self._judge.check(command.sql)
+            run = partial(self._locking.run, command, judgement)
+            return with_new_ids(self._connection, self._keys_of, judgement, run)
         except LargeWrite:
             raise
         except Exception as error:

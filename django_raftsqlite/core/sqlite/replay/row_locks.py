@@ -14,8 +14,7 @@ import apsw
 
 from ..entry import unpack
 from ..lock_modes import KEY
-from ..sql.direct_writes import redefined_names
-from ..text import DML, former_words, target_table, traits
+from ..text import DML, former_words, names, target_table, tokens, traits
 from .locks import INTERNAL, LockAction, LockRequest, Locks
 
 _READ = "SELECT substr(key, 6), value FROM _raftsqlite_meta WHERE key > 'rows ' AND key < 'rows!'"
@@ -70,12 +69,18 @@ def may_be_blocked(connection: apsw.Connection, holders: Holders, sql: str) -> b
     """Return whether a direct write could meet a row lock, so that it needs a dry run."""
     tables, keyed, awaited = (frozenset().union(*each) for each in zip(*holders.values(), strict=True))
     if traits(sql).verb not in DML:
-        return not tables.isdisjoint(redefined_names(former_words(sql)))
+        return not tables.isdisjoint(_redefined_names(former_words(sql)))
     target = target_table(former_words(sql))
     reached = [*tables | awaited]
     for table in reached:
         reached.extend({parent for parent, cascades in _parents(connection, table) if cascades}.difference(reached))
     return target in reached or any(parent in keyed for parent, _ in _parents(connection, target))
+
+
+def _redefined_names(sql: str) -> frozenset[str]:
+    """Return the names in a statement that may change the definition of an existing table, and else no names."""
+    verb, kind, *_ = (*(token.text.upper() for token in tokens(sql)), "", "")
+    return names(sql) if verb in {"ALTER", "DROP"} or (verb == "CREATE" and kind != "TABLE") else frozenset()
 
 
 def _parents(connection: apsw.Connection, table: str) -> list[Any]:

@@ -228,7 +228,7 @@ class TransactionRunner:
         self._pragmas.set_within(pragmas)
 
         def run() -> Decision:
-            connection.counters.restart(marked=rules.marks_counters)
+            connection.counters.restart(marked=rules.marks_counters, steady=rules.steadies_counters)
             if transaction.groups:
                 return self._run_groups(position, transaction, suspected)
             decision = self._run_in_savepoint(position, transaction, suspected)

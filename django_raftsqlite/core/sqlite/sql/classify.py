@@ -17,11 +17,10 @@ from ...common.removed import instead_of_concurrent
 from ...exceptions import NotSupportedError, ProgrammingError
 from ..determinism.connections import SQLiteConnection
 from ..determinism.functions import COUNTING
-from ..tables import PREFIX
-from ..text import DML, MAX_CACHED_LENGTH, Token, comments, has_keyword, hides_its_verb, quoted, tokens, traits
+from ..text import DML, MAX_CACHED_LENGTH, Token, comments, has_keyword, quoted, tokens, traits
 from . import pragmas
 from .compiling import STACKED, Actions, actions_of
-from .definitions import check_definition
+from .definitions import check_definition, check_own_names
 from .pragmas import Rule
 
 FOR_UPDATE: Final = "/* raftsqlite: for update */"
@@ -116,8 +115,6 @@ def classify(connection: apsw.Connection, sql: str) -> Classified:
 
 
 def _classify(connection: apsw.Connection, sql: str) -> Classified:
-    if hides_its_verb(sql):  # Old entries replay by that reading, so it stays.
-        raise NotSupportedError('In a write, WITH replace AS (...) needs another name, or quotes: WITH "replace".')
     match verb := traits(sql).verb:
         case "":
             return Classified(Kind.EMPTY, verb)
@@ -269,8 +266,8 @@ def _same_setting(present: str, requested: str) -> bool:
 
 
 def _write(connection: apsw.Connection, sql: str, verb: str) -> Classified:
-    if PREFIX in sql.lower() and any(_is_internal(token, verb) for token in tokens(sql)):
-        raise NotSupportedError(f"The tables named {PREFIX}* are the node's own; a statement may not write to them.")
+    if verb in {"CREATE", "ALTER"}:
+        check_own_names(sql)
     if verb == "CREATE":
         check_definition(connection, sql)
     try:
@@ -307,12 +304,6 @@ def _private_write(sql: str, verb: str, details: Actions) -> Classified:
         raise NotSupportedError("A temporary trigger that writes cannot use changes(). Use EXISTS or an upsert.")
     counting = not COUNTING.isdisjoint(details.functions)
     return Classified(Kind.LOCAL, verb, dml=verb in DML, insert=traits(sql).insert, private=True, counting=counting)
-
-
-def _is_internal(token: Token, verb: str) -> bool:
-    """Return whether a token may name one of the node's own tables. SQLite accepts a string as a name."""
-    is_text = token.kind == "string" and verb in DML and not token.name.isidentifier()
-    return token.name.lower().startswith(PREFIX) and not is_text
 
 
 def _collations(sql: str) -> frozenset[str]:

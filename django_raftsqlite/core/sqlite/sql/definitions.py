@@ -1,17 +1,33 @@
-"""A check that CREATE TRIGGER, CREATE VIEW and CREATE VIRTUAL TABLE name only functions and modules that exist.
+"""The checks of those names in a definition that SQLite does not look up when it compiles the definition.
 
-SQLite resolves such names only when the definition is used. With an unknown name, all nodes would at once become
-stuck on the first write that uses the definition. So the CREATE statement is refused.
+It resolves the functions and modules of a trigger, a view or a virtual table only when that is used. With an unknown
+name, all nodes would at once become stuck on the first write that uses it. So the CREATE statement is refused.
+
+Nor does SQLite's authorizer report a table's new name, or the parent of a foreign key. So a definition's words are
+also searched for the names of the node's own tables.
 """
 
 from __future__ import annotations
 
+from itertools import pairwise
 from typing import Final
 
 import apsw
 
 from ...exceptions import NotSupportedError
-from ..text import Token, quoted, tokens
+from ..tables import PREFIX
+from ..text import Token, folded, quoted, tokens
+
+OWN_TABLES: Final = f"The tables named {PREFIX}* are the node's own; a write or a definition may not use them."
+
+
+def check_own_names(sql: str) -> None:
+    """Raise NotSupportedError if a CREATE or ALTER has a name with the prefix of the node's own tables."""
+    for before, token in pairwise(tokens(sql)) if PREFIX in sql.lower() else ():
+        # SQLite takes a string for a name too. In a trigger or a view, the write that runs it is refused.
+        is_name = token.kind != "string" or before.text.upper() in {"REFERENCES", "TO"}
+        if is_name and folded(token.name).startswith(PREFIX):
+            raise NotSupportedError(OWN_TABLES)
 
 
 def check_definition(connection: apsw.Connection, sql: str) -> None:

@@ -7,29 +7,23 @@ apply judges nothing. So every schema opens and loads, and every log replays.
 
 from __future__ import annotations
 
-import hashlib
-from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import cache, lru_cache
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, NamedTuple
 
 import apsw
 
+from ...common.properties import cached_property
 from ...common.unhooked import UnhookedConnection
 from .. import forking
 from ..determinism.connections import SQLiteConnection
 from ..determinism.functions import COUNTING
-from ..errors import StatementError
-from ..service_tables import NOT_DERIVED
-from ..text import DML, MAX_CACHED_LENGTH, folded, quoted, traits
+from ..tables import PREFIX
+from ..text import DML, first_word, folded, quoted
 from . import pragmas
 from .classify import counters_called
-from .compiling import Actions, Routine, actions_of, program_of
-
-_T = TypeVar("_T")
-
-_VERBS: Final = DML | {"CREATE", "DROP"}
-"""The statements that can store a query's result, or run a trigger."""
+from .compiling import Actions, Routine, actions_of, program_of, statements_within
+from .definitions import OWN_TABLES
 
 _FUNCTIONS: Final = """
     current_date current_time current_timestamp random randomblob changes last_insert_rowid total_changes
@@ -46,68 +40,132 @@ _MODULES: Final = """
 MODULES: Final = frozenset([*_MODULES.split(), *(f"pragma_{name}" for name in pragmas.LOGICAL)])
 """SQLite's virtual tables that have the same rows on every node. A write may also use those of an extension."""
 
-_STATISTICS: Final = "SELECT rootpage, name FROM sqlite_schema WHERE name GLOB 'sqlite_stat[0-9]'"
+_WITH_CONTENT: Final = frozenset({"fts4", "fts5"})
+"""The modules that can take their rows from any other table or view."""
+
+_GUARDED: Final = f"""
+SELECT rootpage, tbl_name FROM sqlite_schema WHERE tbl_name GLOB 'sqlite_stat[0-9]' OR tbl_name GLOB '{PREFIX}*'
+"""
 _TABLES: Final = """
 SELECT name, CASE WHEN type = 'table' AND NOT rootpage THEN sql END
 FROM (SELECT * FROM sqlite_schema UNION ALL SELECT * FROM sqlite_temp_schema) WHERE type IN ('table', 'view')
 """
-_WRITABLE: Final = f"""
-SELECT name, type FROM pragma_table_list WHERE schema = 'main' AND type IN ('table', 'view') AND {NOT_DERIVED}
-AND name NOT GLOB 'sqlite_*' AND name NOT GLOB '_raftsqlite_*' ORDER BY name
-"""
 _READ_FIRST: Final = "read it first, and pass what you read as a parameter."
-_MOST_KEPT: Final = 4096
+_LOCALES: Final = "fts5_locale() differs between nodes: a write or trigger that calls it may change only FTS5 tables."
 
 
-class PerStatement(Generic[_T]):
-    """The answers of ``ask`` for the statements of one schema. A race between threads only repeats a question."""
+class Content(NamedTuple):
+    """The verdict on the queries by which a full-text table reads its rows, and whether they call `fts5_locale()`."""
 
-    def __init__(self, ask: Callable[[SQLiteConnection, str], _T]) -> None:
-        self._ask = ask
-        self._answers: dict[str | bytes, _T] = {}
-
-    def get(self, connection: Callable[[], SQLiteConnection], sql: str) -> _T:
-        """Return the answer for a statement. Raises apsw.Error if SQLite cannot compile it."""
-        key = sql if len(sql) <= MAX_CACHED_LENGTH else hashlib.blake2b(sql.encode(errors="replace")).digest()
-        if (answer := self._answers.get(key)) is None:
-            if len(self._answers) >= _MOST_KEPT:
-                self.forget()
-            answer = self._answers[key] = self._ask(connection(), sql)
-        return answer
-
-    def forget(self) -> None:
-        """Discard the answers, because the schema or a pragma has changed."""
-        self._answers.clear()
+    refusal: str = ""
+    has_locales: bool = False
 
 
-class Judge:
-    """The verdicts for a dry run's connection. The thread that uses the connection owns the object."""
+class Dialect:
+    """The rules, for the schema that a connection has now.
 
-    def __init__(self, connection: SQLiteConnection) -> None:
-        self._connection = lambda: connection
-        self._refusals = PerStatement(refusal)
-        self.forget = self._refusals.forget
+    ``contents`` keeps the verdict on each full-text table's content, and may be shared until the schema changes.
+    """
 
-    def check(self, sql: str) -> None:
-        """Raise StatementError if a statement is a write outside the dialect, and apsw.Error if it is no SQL."""
-        if traits(sql).verb in _VERBS and (why := self._refusals.get(self._connection, sql)):
-            raise StatementError(0, why, "unsupported")
+    def __init__(self, connection: SQLiteConnection, contents: dict[str, Content]) -> None:
+        self._connection = connection
+        self._contents = contents
+        rows: Any = connection.execute(_GUARDED).fetchall()  # which also loads a changed schema
+        self._guarded: dict[int, str] = dict(rows)
+
+    def refusal(self, sql: str, program: list[Routine], actions: Actions) -> str:
+        """Return why a write is outside the dialect, or ""."""
+        # A virtual table's own tables have its name and an underscore before theirs.
+        if any(f"{name}_".startswith(PREFIX) for name in actions.defined | actions.redefined):
+            return OWN_TABLES
+        if actions.verb == "ALTER":  # whose program is SQLite's own
+            return ""
+        for routine in program:
+            own_calls = counters_called(sql) if routine is program[0] else frozenset()
+            if why := _of_calls(routine, own_calls) or self._of_pages(routine, is_dml=actions.verb in DML):
+                return why
+        if "fts5_locale" in actions.functions and not _keeps_locales(actions, self._stored):
+            return _LOCALES
+        return self._of_reads(program, actions)
+
+    @property
+    def has_full_text(self) -> bool:
+        """Whether the schema has a table that puts its own writes off until a later statement."""
+        return any(module.startswith("fts") for module in self._stored.values())
+
+    @cached_property
+    def _stored(self) -> dict[str, str]:
+        """The module of each table and view in the schema, which is "" for an ordinary one."""
+        tables: Any = self._connection.execute(_TABLES).fetchall()
+        return {folded(name): _module_of(definition) if definition else "" for name, definition in tables}
+
+    def _of_pages(self, routine: Routine, *, is_dml: bool) -> str:
+        for page in sorted((routine.read | routine.written) & self._guarded.keys()):
+            if (table := self._guarded[page]).startswith(PREFIX):
+                return OWN_TABLES
+            if is_dml and page in routine.written:
+                return (
+                    f"{table} is SQLite's own table; changes take effect only after a restart. Run ANALYZE instead."
+                )
+        return ""
+
+    def _of_reads(self, program: list[Routine], actions: Actions) -> str:
+        """Judge what a statement reads. The authorizer misses a column that only USING names."""
+        reads_rootpage = ("sqlite_master", "rootpage") in actions.read or any(each.reads_rootpage for each in program)
+        if reads_rootpage and actions.verb != "DROP":
+            return f"sqlite_schema.rootpage differs between nodes; {_READ_FIRST}"
+        read = {address for each in program for address in each.read_virtual}
+        for table in self._physical_tables() if read else ():
+            if self._is_among(table, read, actions):
+                return f"{table} differs between nodes; {_READ_FIRST}"
+        used = read.union(*(each.written_virtual for each in program))
+        for table, module in self._stored.items() if used else ():
+            is_used = module in _WITH_CONTENT and self._is_among(table, used, actions)
+            if is_used and (why := self._of_content(table, program, actions)):
+                return f"The full-text table {table} takes its content from a query outside the dialect: {why}"
+        return ""
+
+    def _physical_tables(self) -> list[str]:
+        """Return the virtual tables that a write may not read."""
+        unstored = {folded(str(name)) for (name,) in self._connection.execute("PRAGMA module_list")}
+        allowed = MODULES | self._connection.registry.foreign | {""}
+        stored = self._stored
+        return sorted(table for table in unstored | stored.keys() if stored.get(table, table) not in allowed)
+
+    def _is_among(self, table: str, addresses: set[str], actions: Actions) -> bool:
+        """Return whether a program uses a virtual table. The authorizer's names also stand for WITH's tables."""
+        try:
+            own = program_of(self._connection, f"SELECT 1 FROM {quoted(table)}")[0].read_virtual
+        except apsw.SQLError:  # a module that is no table by itself, or needs arguments
+            return any(table == name for name, _ in actions.read)
+        return not addresses.isdisjoint(own)
+
+    def _of_content(self, table: str, program: list[Routine], actions: Actions) -> str:
+        if (content := self._contents.get(table)) is None:
+            self._contents[table] = Content()  # for a table that is its own content, which SQLite refuses
+            try:
+                content = self._content_of(table)
+            finally:
+                del self._contents[table]
+            self._contents[table] = content
+        stored = {address for each in program if each.written for address in each.read_virtual}
+        return _LOCALES if content.has_locales and self._is_among(table, stored, actions) else content.refusal
+
+    def _content_of(self, table: str) -> Content:
+        """Judge the queries that a full-text table starts. They are in no program of a write."""
+        started = statements_within(self._connection, f"SELECT * FROM {quoted(table)} LIMIT 1")
+        has_locales = False
+        for sql in (each for each in started if first_word(each) == "SELECT"):
+            (routine,) = program = program_of(self._connection, sql)
+            why = _of_calls(routine, frozenset()) or self._of_pages(routine, is_dml=False)
+            if why := why or self._of_reads(program, actions_of(self._connection, sql)):
+                return Content(why)
+            has_locales |= "fts5_locale" in routine.functions
+        return Content(has_locales=has_locales)
 
 
-def refusal(connection: SQLiteConnection, sql: str) -> str:
-    """Return why a write is outside the dialect, or "". Raises apsw.Error if SQLite cannot compile it."""
-    statistics: Any = connection.execute(_STATISTICS).fetchall()  # which also loads a changed schema
-    program = program_of(connection, sql)
-    for routine in program:
-        if why := _of_routine(sql, routine, dict(statistics), is_first=routine is program[0]):
-            return why
-    # Few statements need the authorizer, which makes SQLite prepare all others anew.
-    if any(each.virtual or each.schema_cursors or "fts5_locale" in each.functions for each in program):
-        return _of_actions(connection, sql, program, actions_of(connection, sql))
-    return ""
-
-
-def _of_routine(sql: str, routine: Routine, statistics: dict[int, str], *, is_first: bool) -> str:
+def _of_calls(routine: Routine, own_calls: frozenset[str]) -> str:
+    """Judge a routine's functions. It may read only the counters in ``own_calls``, whose values are sent along."""
     if routine.may_fail:
         place = f" in the trigger {routine.trigger}" if routine.trigger else ""
         return (
@@ -116,53 +174,15 @@ def _of_routine(sql: str, routine: Routine, statistics: dict[int, str], *, is_fi
         )
     if called := routine.functions & _refused_functions():
         return f"{min(called)}() cannot be replicated; register functions with OPTIONS['functions']."
-    if traits(sql).dml and (pages := routine.written & statistics.keys()):
-        table = statistics[min(pages)]
-        return f"{table} is SQLite's own table; changes take effect only after a restart. Run ANALYZE instead."
-    return _of_counters(sql, routine, is_first=is_first) if routine.functions & COUNTING else ""
-
-
-def _of_counters(sql: str, routine: Routine, *, is_first: bool) -> str:
-    """Allow only a statement's own calls, since its author sends their values along."""
-    if hidden := (routine.functions & COUNTING) - (counters_called(sql) if is_first else frozenset()):
+    if hidden := (routine.functions & COUNTING) - own_calls:
         place = f"the trigger {routine.trigger}" if routine.trigger else "a view, a default or a check"
         return (
             f"{min(hidden)}() in {place} is refused: only the write itself may call it. Use NEW, EXISTS or an upsert"
             " there, or pass the value as a parameter."
         )
-    if routine.writes_virtual and (counted := routine.functions & {"changes", "total_changes"}):
+    if routine.written_virtual and (counted := routine.functions & {"changes", "total_changes"}):
         return f"{min(counted)}() would count a virtual table's own writes; {_READ_FIRST}"
     return ""
-
-
-def _of_actions(connection: SQLiteConnection, sql: str, program: list[Routine], actions: Actions) -> str:
-    """Judge what a write reads. The authorizer misses a column that only USING names, so the program counts too."""
-    tables: Any = connection.execute(_TABLES).fetchall()
-    stored = {folded(name): _module_of(definition) if definition else "" for name, definition in tables}
-    named = {table for table, _ in actions.read}
-    opened = {address for each in program for address in each.virtual}
-    for table in _physical_tables(connection, stored):
-        if table in named or (opened and opened & _addresses(connection, table)):
-            return f"{table} differs between nodes; {_READ_FIRST}"
-    reads_rootpage = ("sqlite_master", "rootpage") in actions.read or any(each.reads_rootpage for each in program)
-    if reads_rootpage and traits(sql).verb != "DROP":
-        return f"sqlite_schema.rootpage differs between nodes; {_READ_FIRST}"
-    if not _keeps_locales(actions, stored):
-        return "fts5_locale() differs between nodes: a write or trigger that calls it may change only FTS5 tables."
-    return ""
-
-
-def _physical_tables(connection: SQLiteConnection, stored: dict[str, str]) -> list[str]:
-    """Return the virtual tables that a write may not read. ``stored`` has the module of each stored table."""
-    unstored = {folded(str(name)) for (name,) in connection.execute("PRAGMA module_list")}
-    allowed = MODULES | connection.registry.foreign | {""}
-    return sorted(table for table in unstored | stored.keys() if stored.get(table, table) not in allowed)
-
-
-def _addresses(connection: SQLiteConnection, table: str) -> set[str]:
-    with suppress(apsw.SQLError):  # as for a module that is no table by itself
-        return program_of(connection, f"SELECT 1 FROM {quoted(table)}")[0].virtual
-    return set()
 
 
 def _keeps_locales(actions: Actions, modules: dict[str, str]) -> bool:
@@ -183,25 +203,3 @@ def _refused_functions() -> frozenset[str]:
     volatile = f"SELECT name FROM pragma_function_list WHERE type = 's' AND NOT flags & {apsw.SQLITE_DETERMINISTIC}"
     with forking.opening, closing(UnhookedConnection(":memory:")) as connection:
         return frozenset(str(name) for (name,) in connection.execute(volatile)).difference(_FUNCTIONS.split())
-
-
-def refusals_of_schema(connection: SQLiteConnection) -> Iterator[tuple[str, str]]:
-    """Yield each table or view whose definitions put an ordinary write outside the dialect, with the reason."""
-    tables: Any = connection.execute(_WRITABLE).fetchall()
-    for table, kind in tables:
-        reasons = set()
-        for sql in _ordinary_writes(connection, table, kind):
-            with suppress(apsw.SQLError):  # as for a view that takes no writes
-                reasons.add(refusal(connection, sql))
-        yield from ((table, why) for why in sorted(reasons) if why)
-
-
-def _ordinary_writes(connection: SQLiteConnection, table: str, kind: str) -> Iterator[str]:
-    name = quoted(table)
-    yield f"INSERT INTO {name} DEFAULT VALUES"
-    yield f"DELETE FROM {name}"
-    if kind == "view":
-        yield f"CREATE TABLE _raftsqlite_copy AS SELECT * FROM {name}"
-    with suppress(apsw.SQLError):  # a view whose table is gone
-        columns: Any = connection.execute("SELECT name FROM pragma_table_info(?)", (table,)).fetchall()
-        yield f"UPDATE {name} SET {', '.join(f'{quoted(column)} = ?' for (column,) in columns)}"

@@ -24,12 +24,12 @@ from ..entry import RowLock
 from ..lock_modes import KEY, LOCKED, SHARED, WHOLE
 from ..service_tables import NOT_DERIVED
 from ..tables import DEFINITIONS, load_number, read_protocol
-from ..text import DML, Token, folded, may_name_rowid, replaces, target_table, tokens, traits
+from ..text import DML, Token, folded, may_name_rowid, tokens
 from ..text import names as names_in
 from .classify import Classified, may_count
 from .compiling import Actions, actions_of
-from .dialect import PerStatement, refusal
 from .expressions import COSTLY, SEARCHING, any_long, is_bounded
+from .judgement import Judgement, PerStatement, judgement_of
 
 # Each SQLite function here makes one pass over the input and returns a value of about the same size. The last lines
 # list Django's functions, and those that compute PostgreSQL's answers.
@@ -75,8 +75,8 @@ class Schema:
     - ``indirect`` holds the views, virtual tables and functions through which a SELECT may read unnamed tables.
     - ``parents`` maps a table to those that it refers to, and ``cascades`` to those on which its foreign keys act.
     - ``spreading`` holds the tables and views whose writes may change other tables, apart from our derived ones.
-    - ``refusals`` has the dialect's verdicts on a reader, ``actions`` what statements do there, and ``hides_rowid``
-      whether their tables have a rowid beside the primary key.
+    - ``judgements`` has those on a reader, ``actions`` what statements do there, and ``hides_rowid`` whether
+      their tables have a rowid beside the primary key.
     """
 
     definitions: int
@@ -94,20 +94,22 @@ class Schema:
     spreading: frozenset[str]
     parents: dict[str, list[str]]
     cascades: dict[str, list[str]]
-    refusals: PerStatement[str] = field(default_factory=lambda: PerStatement(refusal), compare=False)
+    judgements: PerStatement[Judgement] = field(default_factory=lambda: PerStatement(judgement_of), compare=False)
     actions: PerStatement[Actions] = field(default_factory=lambda: PerStatement(actions_of), compare=False)
     hides_rowid: PerStatement[bool] = field(default_factory=lambda: PerStatement(_hides_rowid), compare=False)
 
-    def table_locks(self, sql: str) -> list[RowLock]:
+    def table_locks(self, reader: Callable[[], SQLiteConnection], sql: str) -> list[RowLock]:
         """Return a lock on each table that a direct write can change, or to whose rows it can refer."""
-        verb = traits(sql).verb
-        if verb not in DML:
-            return [RowLock(name, WHOLE, LOCKED | KEY) for name in sorted(redefined_names(sql))]
-        reached = [target_table(sql)]
+        judgement = self._judgement(reader, sql)
+        if not judgement.operation:
+            names = (name for name in judgement.redefined if not name.startswith("sqlite_"))
+            return [RowLock(name, WHOLE, LOCKED | KEY) for name in sorted(names)]
+        reached = [judgement.target]
         for table in reached:
             reached += [child for child in self.cascades.get(table, ()) if child not in reached]
         locks = [RowLock(table, WHOLE, LOCKED | KEY) for table in reached]
-        return locks + [RowLock(each, WHOLE, SHARED) for each in self.parents.get(reached[0], ()) if verb != "DELETE"]
+        parents = () if judgement.operation == "DELETE" else self.parents.get(judgement.target, ())
+        return locks + [RowLock(each, WHOLE, SHARED) for each in parents]
 
     def is_direct(self, reader: Callable[[], SQLiteConnection], sql: str, found: Classified, parameters: Any) -> bool:
         """Return whether a write may enter the log without a dry run. ``reader`` lends a reader with no open read."""
@@ -118,22 +120,26 @@ class Schema:
             return (
                 found.functions <= self.plain
                 and found.tables.isdisjoint(self.reacting)
-                and (found.tables.isdisjoint(self.searched) or not self._removes_keys(sql, found))
                 and (found.functions.isdisjoint(COSTLY) or is_bounded(sql))
-                and self._is_in_dialect(reader, sql)
+                and self._is_direct_change(self._judgement(reader, sql), found)
             )
         if verb == "REINDEX":
             return not self.computing
         if verb in {"CREATE", "ALTER", "DROP"}:
-            return self._is_direct_definition(sql, verb)
+            return self._is_direct_definition(sql, verb) and not self._judgement(reader, sql).refusal
         return True
 
-    def _is_in_dialect(self, reader: Callable[[], SQLiteConnection], sql: str) -> bool:
+    def _judgement(self, reader: Callable[[], SQLiteConnection], sql: str) -> Judgement:
         """Judge a write that runs no trigger. The dry run of a refused one has the last word."""
         try:
-            return not self.refusals.get(reader, sql)
+            return self.judgements.get(reader, sql)
         except apsw.SQLError:
-            return True  # it cannot be sent either, or only after a change of the schema, which apply notices
+            return Judgement()  # it cannot be sent either, or only after a change of the schema, which apply notices
+
+    def _is_direct_change(self, judgement: Judgement, found: Classified) -> bool:
+        deletes = judgement.operation == "DELETE" or judgement.collisions.replaces
+        removes_keys = deletes or not found.updated.isdisjoint(self.keys)
+        return not judgement.refusal and (not removes_keys or found.tables.isdisjoint(self.searched))
 
     def _is_direct_definition(self, sql: str, verb: str) -> bool:
         # A direct write is prepared on a read-only connection, which cannot prepare DROP TRIGGER.
@@ -146,9 +152,6 @@ class Schema:
     def may_hide_counting(self, sql: str) -> bool:
         """Return whether a query may read the connection's counters through a view."""
         return self.views_count and not self.indirect.isdisjoint(names_in(sql))
-
-    def _removes_keys(self, sql: str, classified: Classified) -> bool:
-        return classified.keyword == "DELETE" or replaces(sql) or not classified.updated.isdisjoint(self.keys)
 
     def c_functions_for(self, found: Classified) -> frozenset[str]:
         """Return the functions relying on the C library that a write may call through triggers, indexes etc."""
@@ -163,13 +166,7 @@ class Schema:
 
 def _hides_rowid(connection: SQLiteConnection, sql: str) -> bool:
     keyed = "SELECT 1 FROM pragma_table_list(?1), pragma_index_list(?1) WHERE origin = 'pk' AND NOT wr"
-    return bool(connection.execute(keyed, (target_table(sql),)).fetchall())
-
-
-def redefined_names(sql: str) -> frozenset[str]:
-    """Return the names in a statement that may change the definition of an existing table, and else no names."""
-    verb, kind, *_ = (*(token.text.upper() for token in tokens(sql)), "", "")
-    return names_in(sql) if verb in {"ALTER", "DROP"} or (verb == "CREATE" and kind != "TABLE") else frozenset()
+    return bool(connection.execute(keyed, (actions_of(connection, sql).target,)).fetchall())
 
 
 class KnownSchema:
@@ -228,14 +225,13 @@ def _read(connection: SQLiteConnection, known: KnownSchema) -> Schema:
     definitions = load_number(connection, DEFINITIONS)
     cookie = _cookie(connection)
     direct = _ALLOWED_NAMES - connection.registry.foreign
-    query = f"SELECT type, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL AND {NOT_DERIVED}"
+    query = f"SELECT {_KIND}, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL AND {NOT_DERIVED}"
     stored: Any = connection.execute(query).fetchall()
     rows = [(kind, folded(table), sql) for kind, table, sql in stored]
     running, computing, borrowing = _code_in(rows, direct)
     references = known.foreign_keys(connection, stored, cookie)
     acting = [(parent, child) for parent, child, acts, _ in references if acts]
     searched = _with_parents({parent for parent, _, _, indexed in references if not indexed}, acting)
-    running |= _replacing_tables(rows, searched)
     keys: Any = ((table, key) for table in searched for (key,) in connection.execute(_KEYS, (table,)))
     reacting = _with_parents(running | computing, acting)
     views = _views_and_virtual_tables(stored)
@@ -277,22 +273,15 @@ def _code_in(
         calls, bounded, counts, c_functions = _examine(sql)
         if kind in {"trigger", "view"} or counts:
             running.add(table)
-        elif sql.startswith("CREATE VIRTUAL") or not (bounded and calls <= direct):
+        elif kind == "virtual" or not (bounded and calls <= direct):
             computing.add(table)
         if c_functions:
             borrowing[table] = c_functions.union(borrowing.get(table, ()))
     return running, computing, borrowing
 
 
-def _replacing_tables(rows: list[tuple[str, str, str]], among: frozenset[str]) -> set[str]:
-    """Return the tables with ON CONFLICT REPLACE in their definitions, to which any write may delete rows."""
-    return {table for _, table, sql in rows if table in among and replaces(sql)}
-
-
 def _views_and_virtual_tables(stored: list[Any]) -> frozenset[str]:
-    return frozenset(
-        folded(table) for kind, table, sql in stored if kind == "view" or sql.startswith("CREATE VIRTUAL")
-    )
+    return frozenset(folded(table) for kind, table, _ in stored if kind in {"view", "virtual"})
 
 
 def _tables_that_change_others(stored: list[Any], acting: list[tuple[str, str]]) -> set[str]:
@@ -319,10 +308,12 @@ def _with_parents(tables: Iterable[str], acting: list[tuple[str, str]]) -> froze
     return found
 
 
+_KIND: Final = "iif(type = 'table' AND ifnull(rootpage, 0) = 0, 'virtual', type)"
+
 _KEYS: Final = """
 SELECT 'rowid' UNION SELECT lower(name) FROM pragma_table_info(?1) WHERE pk
 UNION SELECT lower(key."to") FROM sqlite_schema AS child, pragma_foreign_key_list(child.name) AS key
-WHERE child.type = 'table' AND child.sql NOT LIKE 'CREATE VIRTUAL%' AND lower(key."table") = ?1 AND key."to" NOT NULL
+WHERE child.type = 'table' AND child.rootpage AND lower(key."table") = ?1 AND key."to" NOT NULL
 """
 """A query for the columns of a table to which foreign keys may refer."""
 
@@ -336,7 +327,7 @@ SELECT child.tbl_name, lower(key."table"), lower(child.name),
         WHERE NOT list.partial AND part.seqno = 0 AND part.name = key."from" COLLATE NOCASE
     )
 FROM sqlite_schema AS child, pragma_foreign_key_list(child.name) AS key
-WHERE child.type = 'table' AND child.sql NOT LIKE 'CREATE VIRTUAL%' AND key.seq = 0
+WHERE child.type = 'table' AND child.rootpage AND key.seq = 0
 AND child.tbl_name IN ({})
 """
 """A query for the foreign keys of some tables. Each row has the child table's name as stored, the parent and the

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import hashlib
-import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import groupby, pairwise
+from itertools import groupby
 from operator import methodcaller
 from typing import Any, NamedTuple
 
@@ -18,10 +17,13 @@ from ..lock_modes import HASHED
 from ..service_tables import DERIVED, NAMED_BY_UNIQUE_KEY
 from ..text import folded, outer_tokens, quoted, tokens
 from . import create_table
+from .collisions import collisions_in
+from .compiling import program_of
 
 _DEFINITIONS = "SELECT type, name, sql FROM sqlite_schema WHERE tbl_name = ? COLLATE NOCASE"
 _FOREIGN_KEYS = 'SELECT id, "table", "from", "to" FROM pragma_foreign_key_list(?) ORDER BY -id, seq'
 _UNIQUE_INDEXES = 'SELECT name, origin FROM pragma_index_list(?) WHERE "unique" ORDER BY name'
+_REQUIRED_COLUMNS = 'SELECT name FROM pragma_table_xinfo(?) WHERE "notnull"'
 _COUNTED_ROWS = "SELECT max(CAST(stat AS INTEGER)) FROM sqlite_stat1 WHERE tbl = ? COLLATE NOCASE"
 _ACTING_CHILDREN = """
     SELECT 1 FROM sqlite_schema AS child, pragma_foreign_key_list(child.name) AS reference
@@ -85,8 +87,6 @@ class TableKeys:
     reservable: bool
     has_rowid: bool
     has_triggers: bool
-    ignores_collisions: bool
-    replaces_rows: bool
     resolves_by_fail: bool
     unique_columns: frozenset[str]
     has_immediate_parents: bool
@@ -154,9 +154,6 @@ def values_clause(rows: int, width: int) -> str:
     return "VALUES " + ", ".join([f"({', '.join('?' * width)})"] * rows)
 
 
-_DEFERRED = re.compile("(?<! NOT) DEFERRABLE INITIALLY DEFERRED")
-
-
 def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None:
     """Read the keys of a table. Return None for a view, a virtual, shadow or internal table, and an unknown name."""
     kinds = _query(connection, "SELECT wr FROM pragma_table_list(?) WHERE schema = 'main' AND type = 'table'", table)
@@ -167,10 +164,10 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
     described = _query(connection, "SELECT name, pk FROM pragma_table_info(?)", table)
     naming_index, uniques = _unique_indexes(connection, table, sql_of)
     identity, automatic, columns = _naming(described, naming_index)
-    words = [token.text.upper() for token in tokens(sql_of["TABLE"]) if token.kind == "word"]
     has_triggers = any(kind == "trigger" and not name.startswith(DERIVED) for kind, name, _ in definitions)
-    resolves_conflicts = ("ON", "CONFLICT") in pairwise(words)
-    has_immediate_parents = words.count("REFERENCES") > len(_DEFERRED.findall(" ".join(words)))
+    resolves_conflicts, resolves_by_fail = _conflict_clauses(connection, table, described, automatic)
+    has_immediate_parents = _has_immediate_parents(connection, table, sql_of["TABLE"])
+    has_counter = automatic is not None and connection.column_metadata("main", table, automatic)[4]
     return TableKeys(
         table,
         columns,
@@ -179,12 +176,10 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
         uniques,
         _parents(connection, table, columns),
         automatic,
-        reservable="AUTOINCREMENT" in words and not resolves_conflicts,
+        reservable=has_counter and not resolves_conflicts,
         has_rowid=not kinds[0][0],
         has_triggers=has_triggers,
-        ignores_collisions=("CONFLICT", "IGNORE") in pairwise(words),
-        replaces_rows=("CONFLICT", "REPLACE") in pairwise(words),
-        resolves_by_fail=("CONFLICT", "FAIL") in pairwise(words),
+        resolves_by_fail=resolves_by_fail,
         unique_columns=_unique_columns(connection, table, described, uniques, sql_of["TABLE"]),
         has_immediate_parents=has_immediate_parents,
         is_plain=not (has_triggers or resolves_conflicts or has_immediate_parents),
@@ -195,6 +190,36 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
 
 def _query(connection: apsw.Connection, sql: str, name: str) -> list[Any]:
     return connection.execute(sql, (name,)).fetchall()
+
+
+def _conflict_clauses(
+    connection: apsw.Connection, table: str, described: list[Any], automatic: str | None
+) -> tuple[bool, bool]:
+    """Return whether a plain INSERT may skip or replace rows, or end otherwise than by ABORT, and whether by FAIL."""
+    columns = ", ".join(quoted(name) for name, _ in described)
+    try:
+        insert = program_of(
+            connection, f"INSERT INTO {quoted(table)} ({columns}) {values_clause(1, len(described))}"
+        )[0]
+    except apsw.SQLError:  # as if its trigger names a missing table
+        return True, True
+    collisions = collisions_in(insert.code)
+    required = [name for (name,) in _query(connection, _REQUIRED_COLUMNS, table) if name != automatic]
+    skips_nulls = sum(each.opcode == "HaltIfNull" for each in insert.code) < len(required)
+    ends_otherwise = insert.may_fail or insert.may_roll_back
+    return collisions.replaces or collisions.skips or skips_nulls or ends_otherwise, insert.may_fail
+
+
+def _has_immediate_parents(connection: apsw.Connection, table: str, sql: str) -> bool:
+    """Return False only if the definition defers each foreign key that SQLite lists. No pragma reports that."""
+    words = " ".join(token.text.upper() if token.kind == "word" else "," for token in tokens(sql))
+    # The last DEFERRABLE before the next foreign key counts.
+    clauses = [each.rpartition(" DEFERRABLE ") for each in words.replace(" REFERENCES ", " ; ").split(";")[1:]]
+    deferred = sum(
+        bool(word) and not before.endswith(" NOT") and after.startswith("INITIALLY DEFERRED ")
+        for before, word, after in clauses
+    )
+    return deferred != len({number for number, *_ in _query(connection, _FOREIGN_KEYS, table)})
 
 
 def _unique_indexes(

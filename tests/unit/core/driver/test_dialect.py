@@ -7,7 +7,7 @@ import pytest
 
 from django_raftsqlite import dbapi
 from django_raftsqlite.core.exceptions import NotSupportedError
-from django_raftsqlite.core.sqlite.sql import dialect
+from django_raftsqlite.core.sqlite.sql import judgement
 from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE
 from django_raftsqlite.core.sqlite.sql.direct_writes import KnownSchema
 from django_raftsqlite.core.sqlite.sql.table_keys import read_table_keys
@@ -22,6 +22,11 @@ TAG = "CREATE TABLE tag (name TEXT PRIMARY KEY, oid)"
 
 def trigger(body: str) -> str:
     return f"{TABLE}; CREATE TRIGGER g BEFORE INSERT ON t BEGIN {body}; END"
+
+
+def content(value: str, module: str = "fts5") -> str:
+    view = f"CREATE VIEW v AS SELECT 1 AS rowid, {value} AS a"
+    return f"{TABLE}; {view}; CREATE VIRTUAL TABLE found USING {module} (a, content=v)"
 
 
 REFUSED = [
@@ -55,6 +60,27 @@ REFUSED = [
     (TABLE, "INSERT INTO t SELECT load_extension('x')", "load_extension"),
     (f"{TABLE}; ANALYZE", "UPDATE sqlite_stat1 SET stat = '1 1'", "sqlite_stat1 is SQLite's own"),
     (f"{TABLE}; ANALYZE", "DELETE FROM sqlite_stat1", "sqlite_stat1 is SQLite's own"),
+    (f'{TABLE}; CREATE TABLE "as" (x)', 'WITH replace AS (VALUES (1)) DELETE FROM "as"', "needs another name"),
+    (TABLE, "DELETE FROM _raftsqlite_state", "node's own"),
+    (TABLE, "DELETE FROM '_raftsqlite_state'", "node's own"),
+    (TABLE, 'UPDATE "_RaftSQLite_state" SET version = 1', "node's own"),
+    (TABLE, "DROP TABLE [_raftsqlite_origin]", "node's own"),
+    (TABLE, "INSERT INTO t SELECT version FROM main._raftsqlite_state", "node's own"),
+    (TABLE, "INSERT INTO t SELECT 1 FROM (SELECT 1 AS version) NATURAL JOIN '_raftsqlite_state'", "node's own"),
+    (TABLE, "CREATE TABLE '_raftsqlite_mine' (a)", "node's own"),
+    (TABLE, "CREATE INDEX i ON '_raftsqlite_meta' (value)", "node's own"),
+    (TABLE, "CREATE VIRTUAL TABLE _raftsqlite USING fts5 (a)", "node's own"),
+    (trigger("DELETE FROM '_raftsqlite_outcome'"), ADD, "node's own"),
+    (content("changes()"), "INSERT INTO found (found) VALUES ('rebuild')", r"found takes its content.*changes\(\)"),
+    (content("last_insert_rowid()"), "INSERT INTO t SELECT a FROM found", "found takes its content"),
+    (content("(SELECT max(rootpage) FROM sqlite_schema)", "fts4"), "DELETE FROM found", "content.*rootpage differs"),
+    (content("fts5_locale('de', 'x')"), "INSERT INTO t SELECT a FROM found", "content.*fts5_locale"),
+    (content("(SELECT version FROM '_raftsqlite_state')"), "DELETE FROM found", "content.*node's own"),
+    (
+        f"{content('changes()')}; CREATE VIRTUAL TABLE again USING fts5 (a, content=found)",
+        "INSERT INTO again (again) VALUES ('rebuild')",
+        "again takes its content.*changes",
+    ),
 ]
 
 
@@ -82,6 +108,11 @@ def test_a_write_outside_the_dialect_is_refused_and_changes_nothing(site, schema
         (f"{TABLE}; CREATE TRIGGER g DELETE ON t BEGIN SELECT changes(); END", "INSERT INTO t VALUES (x'ff')"),
         (TABLE, 'WITH "replace" (a) AS (VALUES (1)) REPLACE INTO t SELECT replace(a, 1, 2) FROM "replace"'),
         (TABLE, "INSERT INTO t SELECT name FROM pragma_table_info('t')"),
+        (TABLE, "INSERT INTO t VALUES ('_raftsqlite_x')"),
+        ("CREATE TABLE t (x, y DEFAULT '_raftsqlite_x')", "INSERT INTO t (x) SELECT 1 AS _raftsqlite_x"),
+        (TABLE, "WITH dbstat (a) AS (VALUES (1)) INSERT INTO t SELECT count(*) FROM dbstat, json_each('[1]')"),
+        (content("random()"), "INSERT INTO t SELECT a FROM found"),
+        (f"{content('changes()')}; CREATE VIRTUAL TABLE o USING fts5 (a)", "INSERT INTO t SELECT count(*) FROM o"),
         (TABLE, "INSERT INTO t SELECT value FROM json_each('[1]'), sqlite_schema WHERE name = 't'"),
         (f"{TABLE}; {SEARCH}", "INSERT INTO t SELECT count(*) FROM found('x')"),
         (f"{SEARCH}; {trigger('''INSERT INTO found VALUES (fts5_locale('de', 'x'))''')}", "INSERT INTO t VALUES (1)"),
@@ -91,6 +122,27 @@ def test_a_write_is_judged_only_by_what_it_would_run(site, schema, sql):
     site.plain.executescript(schema)
     site.begin(sql).commit()
     assert site.rows("SELECT count(*) FROM t") == [(1,)]
+
+
+@pytest.mark.parametrize("read_committed", [False, True])
+@pytest.mark.parametrize("module", ["fts4", "fts5"])
+def test_the_counters_omit_what_a_full_text_table_writes_for_itself(site, read_committed, module):
+    site.plain.executescript(f"CREATE TABLE t (x UNIQUE, y); CREATE VIRTUAL TABLE found USING {module} (a)")
+    db = site.connect()
+    db.read_committed = read_committed
+    db.executescript("BEGIN; INSERT INTO found VALUES ('a'), ('b'), ('c')")
+    db.execute("INSERT INTO t SELECT changes(), total_changes()")
+    assert db.execute("INSERT INTO found (rowid, a) VALUES (90, 'd')").lastrowid == 90
+    db.executescript("DELETE FROM found WHERE rowid = 2; DELETE FROM found WHERE rowid = 1")
+    assert db.execute("INSERT INTO pair VALUES (7, 7, 7)").lastrowid == 90
+    db.commit()
+    assert site.rows("SELECT * FROM t") == [(3, 3)]
+
+
+def test_a_write_whose_text_reads_as_a_query_is_refused(site):
+    holder = site.begin("INSERT INTO keyless VALUES (1)")
+    with pytest.raises(NotSupportedError, match="plain names"):
+        holder.execute("WITH a AS (SELECT $a(')) DELETE FROM keyless --') SELECT 1", (1,))
 
 
 def test_a_verdict_follows_the_schema_and_the_pragmas(site):
@@ -124,7 +176,7 @@ def test_a_known_statement_is_not_compiled_again(connection, monkeypatch, begin,
     sql = f"{begin}; INSERT INTO t VALUES (random() {' ' * padding})"
     connection.executescript(f"{TABLE}; {sql}")
     connection.commit()
-    monkeypatch.delattr(dialect, "program_of")
+    monkeypatch.delattr(judgement, "program_of")
     connection.executescript(sql)
     assert connection.execute("SELECT count(*) FROM t").fetchall() == [(2,)]
 

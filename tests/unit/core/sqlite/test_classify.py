@@ -209,16 +209,14 @@ class TestRefusals:
     @pytest.mark.parametrize(
         "sql",
         [
-            "DELETE FROM _raftsqlite_state",
-            'UPDATE "_RaftSQLite_state" SET version = 1',
-            "DROP TABLE [_raftsqlite_origin]",
-            "INSERT INTO t(a) SELECT version FROM main._raftsqlite_state",
+            "CREATE TABLE u (a REFERENCES '_RaftSQLite_meta')",
+            "ALTER TABLE t RENAME TO '_raftsqlite_t'",
             "CREATE TRIGGER r AFTER INSERT ON t BEGIN DELETE FROM _raftsqlite_outcome; END",
             "CREATE VIEW w AS SELECT * FROM _raftsqlite_state",
             "ALTER TABLE t RENAME TO _raftsqlite_t",
         ],
     )
-    def test_our_own_tables_are_not_written(self, reader: SQLiteConnection, sql: str) -> None:
+    def test_no_definition_names_our_own_tables(self, reader: SQLiteConnection, sql: str) -> None:
         """They say what was applied. An identifier cannot be put together at run time, so its text is looked for."""
         with pytest.raises(NotSupportedError, match="node's own"):
             classify(reader, sql)

@@ -18,6 +18,7 @@ from django_raftsqlite.core.sqlite.determinism.functions import StatementCounter
 from django_raftsqlite.core.sqlite.dry_run.speculative import SpeculativeConnection
 from django_raftsqlite.core.sqlite.entry import Outcome, Result, Statement, result_digest
 from django_raftsqlite.core.sqlite.errors import StatementError
+from django_raftsqlite.core.sqlite.sql.judgement import Judgement
 
 from .replay import CLOCK, REGISTRARS, Replica, open_origin, statement, use_protocol
 
@@ -67,7 +68,7 @@ def seen(replica: Replica) -> list[Statement]:
     """The statements of a transaction with what their author saw."""
     with mock.patch.object(StatementCounters, "refuse_unknown"):  # that release sent no counters with a statement
         speculative = SpeculativeConnection(replica.path, REGISTRARS, durable=False)
-    speculative._judge.check = lambda _: None  # that release let a trigger read the counters
+    speculative._judge.check = lambda _: Judgement()  # that release let a trigger read the counters
     writes = []
     try:
         speculative.begin({})

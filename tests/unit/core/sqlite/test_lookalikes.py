@@ -28,7 +28,8 @@ IDS = NewIds("item", "id", 7, 7, True)
 @pytest.fixture
 def replica(make_replica: Callable[..., Replica]) -> Replica:
     return make_replica(
-        'CREATE TABLE replacement (id INTEGER PRIMARY KEY, selected, "select", note DEFAULT "on conflict replace")',
+        'CREATE TABLE replacement (id INTEGER PRIMARY KEY, selected, "select", code UNIQUE,'
+        ' note DEFAULT "on conflict replace")',
         "CREATE TABLE child (parent REFERENCES replacement)",
         "CREATE TABLE pragma_item (n)",
         "CREATE TABLE django_raftsqlite_note (n)",
@@ -56,7 +57,8 @@ def test_a_keyword_is_a_bare_word(sql: str, found: bool) -> None:
         ("INSERT INTO django_raftsqlite_note VALUES ('_raftsqlite_meta is internal'), ('fts5_locale(')", True),
         ("UPDATE pragma_item SET n = n + 1", True),
         ("INSERT OR /* indeed */ REPLACE INTO replacement (id) VALUES (1)", False),
-        ("UPDATE OR REPLACE replacement SET note = 1", False),
+        ("UPDATE OR REPLACE replacement SET note = 1", True),  # which cannot collide
+        ("UPDATE OR REPLACE replacement SET code = 1", False),
         ("REPLACE INTO replacement (id) VALUES (1)", False),
     ],
 )
@@ -67,7 +69,7 @@ def test_only_keywords_cost_a_write_its_direct_way(replica: Replica, sql: str, d
 @pytest.mark.parametrize(
     "sql",
     [
-        "DELETE FROM '_raftsqlite_state'",
+        "CREATE TABLE other (a REFERENCES '_raftsqlite_state')",
         "ALTER TABLE child RENAME TO '_raftsqlite_ new'",
     ],
 )
