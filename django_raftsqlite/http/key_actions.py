@@ -6,12 +6,15 @@ follow the database's own schema, whatever a request changes. So they hold even 
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
-from ..backend.gateway import SQLiteConnection
-from ..core.sqlite.text import folded, names, tokens
+import apsw
+
+from ..backend.gateway import SQLiteConnection, actions_of, program_of
+from ..core.sqlite.text import folded, quoted
 
 Change = tuple[str, str]
 """A table's name in lower case, and one of the ``EVENTS``."""
@@ -24,6 +27,45 @@ FROM main.sqlite_schema AS child, pragma_foreign_key_list(child.name, 'main') AS
 WHERE child.type = 'table' AND child.rootpage AND (child.sql LIKE '%cascade%' OR child.sql LIKE '%set%')
 """
 _INERT: Final = frozenset({"NO ACTION", "RESTRICT"})
+_MISSING: Final = re.compile(r"no such (?:table|view|index|trigger): (?:main\.)?(.*)", re.DOTALL | re.IGNORECASE)
+
+
+def missing_names(error: apsw.Error) -> list[str]:
+    """Return the name that SQLite has not found, in lower case, or no name for another error."""
+    return [folded(name) for name in _MISSING.findall(str(error))]
+
+
+class Reaction(NamedTuple):
+    """What the triggers of a change do: the tables that they ``write``, or a table that they may not use."""
+
+    write: Collection[str] = ()
+    forbidden: str | None = None
+
+
+def reactions_of(model: SQLiteConnection, table: str, triggers: Collection[str]) -> dict[Change, Reaction]:
+    """Compile each change of a table on a client's model, and return those that fire any of the named ``triggers``.
+
+    The table itself counts as forbidden if SQLite cannot show what one of them does.
+    """
+    name = quoted(table)
+    columns: Any = model.execute("SELECT name FROM pragma_table_info(?)", (table,)).fetchall()
+    update = f"UPDATE {name} SET {', '.join(f'{quoted(column)} = ?' for (column,) in columns)}"
+    found = {}
+    fired: set[str] = set()
+    for event, sql in zip(EVENTS, (f"DELETE FROM {name}", f"INSERT INTO {name} DEFAULT VALUES", update), strict=True):
+        try:
+            _, *routines = program_of(model, sql)
+            changes = actions_of(model, sql).changes
+        except apsw.SQLError as error:
+            found[table, event] = Reaction(forbidden=min(missing_names(error), default=table))
+            continue
+        if names := {folded(each.trigger) for each in routines}.intersection(triggers):
+            fired |= names
+            found[table, event] = Reaction({each for within in changes if within for each in changes[within]})
+    if not fired.issuperset(triggers) and all(each.forbidden is None for each in found.values()):
+        # Such as UPDATE OF a column that a client could add.
+        return {(table, event): Reaction(forbidden=table) for event in EVENTS}
+    return found
 
 
 def read_actions(connection: SQLiteConnection) -> frozenset[tuple[Change, Change]]:
@@ -52,20 +94,19 @@ class KeyActions(NamedTuple):
     def of(
         cls,
         actions: Iterable[tuple[Change, Change]],
-        triggers: Iterable[tuple[str, str]],
+        reactions: Mapping[Change, Reaction],
         excluded: Mapping[str, str],
     ) -> KeyActions:
-        """Follow the ``actions`` and the ``triggers``, each of which is a table and a definition."""
+        """Follow the ``actions`` of the foreign keys, and the ``reactions`` of the triggers."""
         causes: defaultdict[Change, set[Change]] = defaultdict(set)
         for cause, effect in actions:
             causes[effect].add(cause)
         reasons: dict[Change, str] = {}
-        for table, sql in triggers:
-            cause = table, _event_of(sql)
-            used = _names_used(sql) | {table}
-            if forbidden := used & excluded.keys():
-                reasons[cause] = excluded[min(forbidden)]
-            for effect in ((name, event) for name in _names_used(sql) for event in EVENTS):
+        for cause, reaction in reactions.items():
+            forbidden = cause[0] if cause[0] in excluded else reaction.forbidden
+            if forbidden is not None:
+                reasons[cause] = excluded.get(forbidden, forbidden)
+            for effect in ((name, event) for name in reaction.write for event in EVENTS):
                 causes[effect].add(cause)
         for effect in (reached := sorted(reasons)):
             for cause in sorted(causes[effect] - reasons.keys()):
@@ -73,15 +114,3 @@ class KeyActions(NamedTuple):
                 reached.append(cause)
         refused = {cause: reasons[effect] for cause, effect in sorted(actions) if effect in reasons}
         return cls(refused, {table: reason for (table, _), reason in reasons.items()})
-
-
-def _event_of(trigger: str) -> str:
-    """Return a trigger's event. These words are reserved, so no name can come before it."""
-    return next(word for token in tokens(trigger) if (word := folded(token.text)) in EVENTS)
-
-
-def _names_used(trigger: str) -> frozenset[str]:
-    """Return all words of a trigger's condition and body, which follow `ON [schema.]table`."""
-    words = [token.text for token in tokens(trigger)]
-    table = [*map(folded, words)].index("on") + 1
-    return names(" ".join(words[table + (3 if words[table + 1] == "." else 1) :]))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from itertools import pairwise
@@ -14,7 +13,7 @@ from ..backend.gateway import DatabaseFile, SQLiteConnection
 from ..backend.web.http_tables import AllowedTables
 from ..core.sqlite.sql import pragmas
 from ..core.sqlite.text import CONTROL, folded, tokens, traits
-from .key_actions import Change
+from .key_actions import Change, missing_names
 from .limits import Refused
 from .tables import (
     OURS,
@@ -214,8 +213,6 @@ class Guard:
 STEPS = 1_000_000
 """The SQLite steps that a schema change may take on the empty model. Only a recursion needs more."""
 
-_MISSING: Final = re.compile(r"no such (?:table|view|index|trigger): (?:main\.)?(.*)", re.DOTALL | re.IGNORECASE)
-
 
 def check(model: Model, sql: str, *, defines: bool = False) -> Checked:
     """Prepare a statement on the model. If it ``defines`` something, run it there."""
@@ -256,7 +253,7 @@ def _execute(connection: SQLiteConnection, sql: str, rules: Rules, *, runs: bool
 
 def _unprepared(model: Model, sql: str, error: apsw.Error) -> Checked:
     """Judge a statement that fails on the model. It may succeed on a newer schema, and use any table there."""
-    used = [folded(name) for name in _MISSING.findall(str(error))]
+    used = missing_names(error)
     used += [name for token in tokens(sql) if (name := folded(token.name)).startswith(OURS)]
     try:
         model.refuse(used)

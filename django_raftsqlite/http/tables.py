@@ -7,6 +7,7 @@ could not decide this: SQLite does not ask it about the columns of a `USING` joi
 from __future__ import annotations
 
 import re
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from functools import lru_cache
@@ -19,7 +20,7 @@ from ..backend.gateway.files import tables_made_by
 from ..backend.web.http_tables import SETTING, AllowedTables
 from ..core.sqlite.sql import pragmas
 from ..core.sqlite.text import folded, names, renamed
-from .key_actions import Change, KeyActions, read_actions
+from .key_actions import Change, KeyActions, Reaction, reactions_of, read_actions
 from .limits import Refused
 
 OURS: Final = (PREFIX, PREFIX.lstrip("_"))
@@ -104,10 +105,9 @@ class Schema(NamedTuple):
         return found
 
 
-def _triggers(definitions: Iterable[Definition]) -> list[tuple[str, str]]:
-    """Return the table and the definition of each trigger that is not the package's own."""
-    triggers = (each for each in definitions if each.kind == "trigger")
-    return [(each.table, each.sql) for each in triggers if not each.name.startswith(OURS)]
+def _triggers(definitions: Iterable[Definition]) -> list[Definition]:
+    """Return the triggers that are not the package's own."""
+    return [each for each in definitions if each.kind == "trigger" and not each.name.startswith(OURS)]
 
 
 def _is_shadow(table: str, virtual: Definition) -> bool:
@@ -198,13 +198,34 @@ def model_of(file: DatabaseFile, schema: Schema) -> Model:
                 connection.execute(for_model(each.sql, schema.allowed))
     for shadow in _tables_of(connection):  # they are allowed with their virtual table
         excluded.pop(shadow, None)
-    triggers = _triggers(schema.definitions) if schema.allowed.limited else []
-    key_actions = KeyActions.of(schema.actions, triggers, excluded)
+    reactions = _reactions(connection, schema, excluded) if schema.allowed.limited else {}
+    key_actions = KeyActions.of(schema.actions, reactions, excluded)
     return Model(connection, schema.allowed, excluded, key_actions, _replacing(schema, key_actions))
 
 
+def _reactions(model: SQLiteConnection, schema: Schema, excluded: Collection[str]) -> dict[Change, Reaction]:
+    """Return what the tables' triggers do. Each excluded table is added to the model only for that moment."""
+    triggers = defaultdict(list)
+    for trigger in _triggers(schema.definitions):
+        triggers[trigger.table].append(trigger)
+    found: dict[Change, Reaction] = {}
+    for table in (each for each in schema.definitions if each.kind == "table" and each.name in triggers):
+        model.execute("BEGIN")
+        try:
+            for each in (table, *triggers[table.name]) if table.name in excluded else ():
+                with suppress(apsw.SQLError):  # after which the table counts as forbidden
+                    model.execute(for_model(each.sql, schema.allowed))
+            found |= reactions_of(model, table.name, {each.name for each in triggers[table.name]})
+        finally:
+            model.execute("ROLLBACK")
+    return found
+
+
 def _replacing(schema: Schema, key_actions: KeyActions) -> frozenset[str]:
-    """Return the tables for which a definition may say REPLACE. A trigger passes that on to those that it fires."""
+    """Return the tables for which a definition may say REPLACE. A trigger passes that on to those that it fires.
+
+    A compiled write shows REPLACE only where it has a unique index, and the model may lack one that the cluster has.
+    """
     saying = [each for each in schema.definitions if key_actions.refused and "replace" in names(each.sql)]
     if _triggers(saying):
         return frozenset(table for table, _ in key_actions.refused)

@@ -27,6 +27,7 @@ from ...core.sqlite.determinism.connections import SQLiteConnection
 from ...core.sqlite.entry import Counts, Fence, Result, Row, SQLiteValue
 from ...core.sqlite.replay.locks import MAX_LEASE_MS, MAX_NAME_LENGTH
 from ...core.sqlite.sql.classify import may_count
+from ...core.sqlite.sql.compiling import actions_of, program_of
 from ...core.sqlite.tables import PREFIX
 from ...core.sqlite.text import traits
 from .access import NEWEST, Gateway, Position, Registry, gateway, is_standalone_beside_cluster
@@ -57,6 +58,7 @@ __all__ = [
     "SQLiteConnection",
     "SQLiteValue",
     "SeenState",
+    "actions_of",
     "adapt",
     "close_nodes",
     "from_reader",
@@ -66,6 +68,7 @@ __all__ = [
     "is_standalone_beside_cluster",
     "may_count",
     "memory_database",
+    "program_of",
     "traits",
     "uptime",
 ]

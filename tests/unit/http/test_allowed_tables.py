@@ -320,6 +320,25 @@ def test_an_action_fires_no_trigger_of_another_table_whatever_its_parent_is_call
     assert client.rows("SELECT * FROM copy") == []
 
 
+def test_an_action_is_judged_by_what_its_triggers_use_and_not_by_their_words(limited: Client, client: Client) -> None:
+    define(
+        client,
+        PARENT,
+        child(),
+        child("hidden"),
+        "CREATE TRIGGER g DELETE ON open_child BEGIN INSERT INTO copy(word) SELECT 'vault' AS hidden; END",
+        f"CREATE TRIGGER h INSERT ON hidden {COPIES}",
+    )
+    define(limited, DELETE)
+    assert client.rows("SELECT word FROM copy") == [["vault"]]
+
+
+def test_no_new_column_wakes_a_trigger_for_an_action(limited: Client, client: Client) -> None:
+    define(client, PARENT, child(key="open_parent"), f"CREATE TRIGGER g UPDATE OF up ON open_child {COPIES}")
+    add = "ALTER TABLE open_child ADD up REFERENCES open_parent ON DELETE SET NULL"
+    require_refusal(limited.post("/db/execute", add).body, "open_child", add)
+
+
 def test_an_action_may_fire_triggers_that_use_only_listed_tables(limited: Client, client: Client) -> None:
     counts = "CREATE TRIGGER g DELETE ON open_child BEGIN INSERT INTO copy(word) VALUES(old.id); END"
     define(client, PARENT, child(), child("hidden"), counts, UPDATED)

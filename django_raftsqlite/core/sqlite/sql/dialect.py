@@ -54,7 +54,7 @@ _READ_FIRST: Final = "read it first, and pass what you read as a parameter."
 _LOCALES: Final = "fts5_locale() differs between nodes: a write or trigger that calls it may change only FTS5 tables."
 
 
-class Content(NamedTuple):
+class ContentVerdict(NamedTuple):
     """The verdict on the queries by which a full-text table reads its rows, and whether they call `fts5_locale()`."""
 
     refusal: str = ""
@@ -67,7 +67,7 @@ class Dialect:
     ``contents`` keeps the verdict on each full-text table's content, and may be shared until the schema changes.
     """
 
-    def __init__(self, connection: SQLiteConnection, contents: dict[str, Content]) -> None:
+    def __init__(self, connection: SQLiteConnection, contents: dict[str, ContentVerdict]) -> None:
         self._connection = connection
         self._contents = contents
         rows: Any = connection.execute(_GUARDED).fetchall()  # which also loads a changed schema
@@ -142,7 +142,7 @@ class Dialect:
 
     def _of_content(self, table: str, program: list[Routine], actions: Actions) -> str:
         if (content := self._contents.get(table)) is None:
-            self._contents[table] = Content()  # for a table that is its own content, which SQLite refuses
+            self._contents[table] = ContentVerdict()  # for a table that is its own content, which SQLite refuses
             try:
                 content = self._content_of(table)
             finally:
@@ -151,7 +151,7 @@ class Dialect:
         stored = {address for each in program if each.written for address in each.read_virtual}
         return _LOCALES if content.has_locales and self._is_among(table, stored, actions) else content.refusal
 
-    def _content_of(self, table: str) -> Content:
+    def _content_of(self, table: str) -> ContentVerdict:
         """Judge the queries that a full-text table starts. They are in no program of a write."""
         started = statements_within(self._connection, f"SELECT * FROM {quoted(table)} LIMIT 1")
         has_locales = False
@@ -159,9 +159,9 @@ class Dialect:
             (routine,) = program = program_of(self._connection, sql)
             why = _of_calls(routine, frozenset()) or self._of_pages(routine, is_dml=False)
             if why := why or self._of_reads(program, actions_of(self._connection, sql)):
-                return Content(why)
+                return ContentVerdict(why)
             has_locales |= "fts5_locale" in routine.functions
-        return Content(has_locales=has_locales)
+        return ContentVerdict(has_locales=has_locales)
 
 
 def _of_calls(routine: Routine, own_calls: frozenset[str]) -> str:

@@ -24,7 +24,7 @@ from ..tables import read_protocol
 from ..text import DML, MAX_CACHED_LENGTH, first_word, quoted, replaces, target_table, traits
 from .collisions import Collisions, collisions_in
 from .compiling import Actions, actions_of, program_of
-from .dialect import Content, Dialect
+from .dialect import ContentVerdict, Dialect
 
 _T = TypeVar("_T")
 
@@ -106,7 +106,7 @@ class Judge:
 
     def __init__(self, connection: SQLiteConnection) -> None:
         self._connection = lambda: connection
-        self._contents: dict[str, Content] = {}
+        self._contents: dict[str, ContentVerdict] = {}
         self._judgements = PerStatement(partial(judgement_of, contents=self._contents))
 
     def check(self, sql: str) -> Judgement:
@@ -134,7 +134,9 @@ class Judge:
         self._contents.clear()
 
 
-def judgement_of(connection: SQLiteConnection, sql: str, contents: dict[str, Content] | None = None) -> Judgement:
+def judgement_of(
+    connection: SQLiteConnection, sql: str, contents: dict[str, ContentVerdict] | None = None
+) -> Judgement:
     """Judge a statement. ``contents`` is that of a :class:`~.dialect.Dialect`. Raises apsw.Error."""
     if first_word(sql) in _WITHOUT_OWN_CODE:
         return _HARMLESS
@@ -177,7 +179,7 @@ def _misreading(connection: SQLiteConnection, sql: str, actions: Actions, collis
 
 def refusals_of_schema(connection: SQLiteConnection) -> Iterator[tuple[str, str]]:
     """Yield each table or view whose definitions put an ordinary write outside the dialect, with the reason."""
-    contents: dict[str, Content] = {}
+    contents: dict[str, ContentVerdict] = {}
     tables: Any = connection.execute(_WRITABLE).fetchall()
     for table, kind in tables:
         reasons = set()
