@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from itertools import count, islice
 from typing import Any
@@ -10,8 +10,8 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.core.node.log import archive
 from django_raftsqlite.core.node.log.archive import Archiver
+from django_raftsqlite.core.node.log.archive_segments import SegmentName
 from django_raftsqlite.core.node.log.compaction import Hold
 from django_raftsqlite.core.sqlite.replay import machine, restoring
 
@@ -27,22 +27,16 @@ def keeps_the_lineage() -> Any:
 
 def does_not_look() -> Any:
     """The next leader goes on behind what it was told last."""
-    return mock.patch.object(
-        Archiver, "_newest", lambda archiver, begun: max(archiver.archived or 0, begun.begun - 1)
-    )
+
+    def newest(archiver: Archiver, _archive: Any, names: Iterable[SegmentName]) -> SegmentName | None:
+        return next((name for name in names if name.last <= (archiver.archived or 0)), None)
+
+    return mock.patch.object(Archiver, "_newest", newest)
 
 
 def trusts_names() -> Any:
     """The next leader takes a segment for whole that its former leader left half written."""
-
-    def newest(archiver: Archiver, begun: Any) -> int:
-        store, root = archiver._opened(), archive.folder_of(begun.name)
-        names = [
-            archive.parse_name(name) for folder in store.folders(root) for name in store.names(f"{root}/{folder}")
-        ]
-        return max([begun.begun - 1, *(name.last for name in names if name is not None)])
-
-    return mock.patch.object(Archiver, "_newest", newest)
+    return mock.patch.object(Archiver, "_newest", lambda _archiver, _archive, names: next(iter(names), None))
 
 
 def holds_nothing() -> Any:
