@@ -17,7 +17,7 @@
 - ``provisional_rowids.py``: refuses to read a rowid that its row may not keep.
 - ``types.py``: adapters for parameters, and converters for results.
 - ``literals.py``: inlines parameters when a statement has more than SQLite accepts.
-- ``errors.py``: converts the errors of SQLite and APSW to PEP 249's exceptions.
+- ``errors.py``: converts the errors of SQLite and APSW to PEP 249's exceptions, and has those of a read-only alias.
 - ``waiting/``: each mode's policy, each statement's deadline, and the warning about long waits.
 - ``slow.py``: the log of slow statements.
 - ``dump.py``: the implementation of ``iterdump()`` and ``backup()``.

@@ -223,6 +223,10 @@ class Connection:
         """
         self._executor.relaxes_immediate = True
 
+    def _refuse_writes(self) -> None:
+        """Make the connection read-only for good."""
+        self._executor.read_only = True
+
     def _imitate_psycopg(self) -> None:
         """Let transactions begin and end as they do with psycopg."""
         self._executor.is_like_psycopg = True

@@ -23,6 +23,7 @@ from ..exceptions import (
 from ..sqlite.determinism.connections import SQLiteConnection
 from ..sqlite.errors import POSTGRESQL_CODES, StatementError, convert_error
 from ..sqlite.file.readers import ReaderPool
+from ..sqlite.sql.classify import Classified, Kind
 
 _BY_PRIMARY_CODE: dict[int, type[Error]] = {
     apsw.SQLITE_INTERNAL: InternalError,
@@ -67,6 +68,13 @@ _LIMITS = {
 }
 """The advice for each limit of SQLite that the ORM can exceed, by the start of SQLite's message."""
 
+_READING = frozenset(
+    {
+        *(Kind.READ, Kind.STATE_PRAGMA, Kind.EMPTY),
+        *(Kind.BEGIN, Kind.COMMIT, Kind.ROLLBACK, Kind.SAVEPOINT, Kind.RELEASE, Kind.ROLLBACK_TO),
+    }
+)
+
 
 def code_name(code: int) -> str:
     """Return SQLite's name for an extended or primary result code."""
@@ -84,6 +92,25 @@ def coded(error: Error, code: int) -> Error:
 def operational(message: str) -> Error:
     """Return an OperationalError with the code SQLITE_ERROR, as if SQLite had reported it."""
     return coded(OperationalError(message), apsw.SQLITE_ERROR)
+
+
+def read_only_error(what: str) -> Error:
+    """Return SQLite's error for a write on a read-only connection, with ``what`` was refused."""
+    message = (
+        f'attempt to write a readonly database: {what} needs an alias whose OPTIONS["init_command"] lacks '
+        "PRAGMA query_only = ON"
+    )
+    return coded(OperationalError(message), apsw.SQLITE_READONLY)
+
+
+def refuse_unless_reading(classified: Classified) -> None:
+    """Raise :func:`read_only_error` for a statement that writes anywhere, takes a lock, or sets ``query_only``."""
+    if classified.for_update:
+        raise read_only_error("FOR UPDATE")
+    pragma = None if classified.pragma is None else classified.pragma[0]
+    only_tunes = classified.kind is Kind.LOCAL and pragma not in {None, "query_only"} and not classified.private
+    if classified.kind not in _READING and not only_tunes:
+        raise read_only_error(f"this {classified.keyword}")
 
 
 def rolled_back(why: str) -> TransactionConflict:

@@ -37,7 +37,7 @@ from ..sqlite.sql.direct_writes import Schema
 from ..sqlite.tables import read_base
 from ..sqlite.text import DEFINING, DML, has_keyword, masked, statements, traits
 from .counting import Counting, Inserted
-from .errors import from_reader, from_statement, operational
+from .errors import from_reader, from_statement, operational, read_only_error, refuse_unless_reading
 from .freshness import LOCAL, Freshness, ensure
 from .functions.capabilities import refuse_if_members_differ
 from .functions.local import Functions
@@ -84,6 +84,7 @@ class Executor:
         self.read_committed = False
         self.relaxes_immediate = False
         self.is_like_psycopg = False
+        self.read_only = False
         self._patient = patient
         self._is_busy = False  # whether a statement is under way, and is not just reading this node's file
         self._seen: Base | None = None  # what a transaction's session saw that this node's file may still lack
@@ -190,6 +191,10 @@ class Executor:
             classified = self._classified_after(error, sql)
         if self.trace is not None:
             self.trace(sql)
+        if self.read_only:
+            refuse_unless_reading(classified)
+            if classified.pragma == ("query_only", None):
+                return Answer((("query_only", None),), [(1,)])
         if (inserted := self.counting.inserted) is not None and inserted.is_provisional:
             refuse_last_rowid(self._readers, sql, classified)
         transaction = self.transaction
@@ -679,6 +684,8 @@ class Executor:
     def _mode_for(self, word: str) -> Mode:
         """Return the mode of a transaction that begins with ``BEGIN word``."""
         immediate = word in {"IMMEDIATE", "EXCLUSIVE"}
+        if immediate and self.read_only:
+            return Mode.DEFERRED  # as serializable, and without the write lock
         if immediate and not (self.read_committed and self.relaxes_immediate):
             return Mode.IMMEDIATE
         if not self.read_committed:
@@ -717,6 +724,8 @@ class Executor:
     @interruptible
     def keep_turn(self) -> None:
         """Make the open transaction, if there is one, take the write lease at its next statement and keep it."""
+        if self.read_only:
+            raise read_only_error("the write lock")
         if (transaction := self.transaction) is not None:
             if not (transaction.policy.checks_reads or transaction.is_writing):
                 transaction = self._serialize(POLICIES[Mode.IMMEDIATE])
