@@ -57,6 +57,7 @@ docs: $(WITH)docs $(WITH)metrics  ## The documentation, into docs/_build; any wa
 	$(BIN)/python docs/generate_commands.py
 	$(BIN)/python docs/generate_api.py
 	$(BIN)/python docs/generate_metrics.py
+	$(BIN)/python docs/generate_packages.py
 	$(BIN)/python -m sphinx --fail-on-warning --keep-going --quiet --builder html docs docs/_build
 
 ##@ More tests (.ci/run is all that must pass, and .ci/rest runs what it leaves out)
@@ -169,6 +170,10 @@ postgres-tests: $(INSTALLED)  ## Django's own tests of arrays, aggregates, searc
 third-party: $(INSTALLED)  ## The tests of Django REST framework, django-filter, channels_redis and five task packages on this backend, and Django's and Wagtail's tests of files. Needs Python 3.12, too.
 	$(BIN)/python -m tests.django_suite.third_party
 	$(BIN)/python -m tests.django_suite.uploads
+
+packages: $(INSTALLED)  ## The main job of each package in docs/packages.md, beside PostgreSQL, and then orm-packages. PACKAGES="wagtail huey" runs only those jobs.
+	$(BIN)/python -m tests.packages $(PACKAGES)
+	$(if $(PACKAGES),,$(MAKE) orm-packages)
 
 orm-packages: $(INSTALLED)  ## The tests of ten packages that extend the ORM, beside PostgreSQL: PACKAGES="django-cte". Needs Debian's apt.
 	$(BIN)/python -m tests.django_suite.orm_packages $(PACKAGES)

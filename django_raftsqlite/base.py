@@ -134,7 +134,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         self._prepare_raw = entry.statement
         self._own_editor = schema.DatabaseSchemaEditor
         self.SchemaEditorClass = _combined(self.SchemaEditorClass, self._own_editor)
-        self.operators = {name: sql for name, sql in self.operators.items() if "regex" not in name} | text.OPERATORS
+        self.operators = text.Operators(self.operators)
         self.pattern_ops = text.PATTERN_OPERATORS
 
     def schema_editor(self, *args: Any, **kwargs: Any) -> Any:
@@ -231,6 +231,10 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         cursor: CursorWrapper = self.connection.cursor(factory=CursorWrapper)
         cursor.wrapper = self
         return cursor
+
+    def _prepare_cursor(self, cursor: Any) -> Any:
+        cursor.wrapper = self  # a subclass may have a create_cursor() of its own, as with django-prometheus
+        return super()._prepare_cursor(cursor)  # type: ignore[misc]  # the stubs lack it
 
     def chunked_cursor(self) -> utils.CursorWrapper:
         cursor = self.cursor()

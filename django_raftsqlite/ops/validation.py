@@ -25,6 +25,7 @@ from .checks import (
     migrations,
     moving,
     node,
+    packages,
     plain_schemas,
     settings,
     site,
@@ -70,14 +71,15 @@ def check_settings(
 
     They look only at settings and files, and open no node.
     """
-    found: Messages = []
+    configurations = _configurations()
+    found: Messages = [*packages.of_project(configurations)]
+    if packages.breaks_routers(configurations):
+        return found
     for alias in aliases():
         if alias not in (databases or ()):
             found += check_alias(alias, connections.settings[alias])
-    configurations = _configurations()
     found += settings.of_all(configurations)
     found += libraries.of_project(configurations)
-    found += libraries.of_tracing(configurations)
     found += moving.of_aliases(configurations)
     found += moving.of_comparisons(configurations)
     found += migrations.of_skipped(configurations)

@@ -97,7 +97,7 @@ def main() -> None:
         original = urls.read_text()
         urls.write_text(original + block("files.md", "urlpatterns"))
         ours = [block("moving.md", '["postgresql"]'), block("quickstart.md", '"compatibility"')]
-        ours.append(block("moving.md", "WAGTAILSEARCH"))
+        ours.append(block("packages.md", "WAGTAILSEARCH"))
         ours.append(block("files.md", "MEDIA_URL"))
         site.use("arriving", *ours, f"DATABASES['postgresql'].update({old})")
         port = free_range(12)

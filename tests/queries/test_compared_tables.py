@@ -371,3 +371,14 @@ def test_a_new_database_is_compared_though_nothing_was_skipped(tmp_path: Path) -
     assert re.findall(r"067\) default: (.*)\n *(.*)", said) == [
         ("The table shop_page differs from its model shop.Page:", "The table is missing.")
     ]
+
+
+def test_an_index_that_makemigrations_cannot_see_is_not_missed(tmp_path: Path) -> None:
+    model = "from django.db import models\nclass Page(models.Model): {}\n"
+    hidden = 'Page._meta.indexes.append(models.Index(fields=["id"], name="By_id"))'
+    database = {"ENGINE": "django_raftsqlite", "NAME": "db", "OPTIONS": POSTGRESQL}
+    site = project(tmp_path, database, STEPS[:1], model.format("pass") + hidden)
+    site.manage("migrate")
+    assert "W067" not in site.manage("check", "--database", "default").with_stderr
+    (tmp_path / "shop/models.py").write_text(model.format("n = models.IntegerField(null=True)") + hidden)
+    assert "first run makemigrations" in site.manage("check", "--database", "default").with_stderr

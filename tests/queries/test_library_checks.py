@@ -48,10 +48,10 @@ def test_triggers_column_types_and_apps_are_named_only_where_they_lose_their_eff
     assert found["E070"].endswith(": shop.Kept.soft_delete.")
     columns = found["E071"].replace("shop.Member.", "").rpartition(": ")[2]
     assert columns == "mailbox (citext), aliases (citext[]), nickname (citext), path (ltree), period (interval)."
-    assert "The app watson does less" in found["W063"]
+    assert "django-watson needs a setting" in found["E063"]
     for name, settings in (("off", ""), ("elsewhere", SWITCH + ELSEWHERE)):
         project.use(name, installed + settings)
-        assert not {"E070", "E071", "W063"} & set(messages(project))
+        assert not {"E070", "E071", "E063"} & set(messages(project))
 
 
 QUERY = """

@@ -13,6 +13,8 @@ from django.db.models.sql import Query
 from django.db.models.sql.compiler import SQLCompiler
 from django.db.utils import ConnectionHandler
 
+from django_raftsqlite import base
+
 from .declared import model_of
 from .models import Item
 
@@ -164,3 +166,35 @@ def test_sql_that_may_mean_something_else_here_warns_once(databases, caplog):
     databases.answers(lambda: [Article.objects.values_list(*columns) for _ in range(2)], Article)
     (message,) = (each.message for each in caplog.records if each.name == "django_raftsqlite.postgresql")
     assert "Quarter has / and decimals" in message
+
+
+def test_a_library_finds_the_operator_of_iregex(databases):
+    def ask():
+        condition = f"%s {connection.operators['iregex']}"
+        return [articles().extra(where=[condition], params=["Old Église", r"(\séglise)|(^église)"]).count()]
+
+    assert databases.same(ask, Article).error is None
+
+
+def test_a_subclass_that_makes_its_own_cursors_keeps_the_setups_answers(databases, monkeypatch):
+    def create_cursor(self, name=None):
+        return self.connection.cursor(factory=base.CursorWrapper)
+
+    def ask():
+        with connection.cursor() as cursor:
+            cursor.execute("SELECT 1 WHERE 'Apple' LIKE 'a%'")
+            return [cursor.fetchall()]
+
+    monkeypatch.setattr(base.DatabaseWrapper, "create_cursor", create_cursor)
+    assert databases.same(ask, Article).error is None
+
+
+def test_a_count_without_a_type_is_an_integer_whatever_it_counts(databases):
+    def ask():
+        rows = articles()
+        cheaper = rows.filter(price__lt=OuterRef("price")).order_by()
+        counts = (cheaper.values(count=Func(F(name), function="Count")) for name in ("price", "facts"))
+        rows.update(n=sum(Subquery(each, output_field=models.IntegerField()) for each in counts))
+        return [rows.values_list("n")]
+
+    assert databases.same(ask, Article).error is None

@@ -11,6 +11,7 @@ translations too.
 - ``containers`` stores and reads JSON and arrays.
 - ``compiler``, ``features``, ``operations`` and ``schema`` are the alias's counterparts of Django's modules.
 - ``shared_compilers``, ``converters`` and ``library_compilers`` are the parts of those that both setups have.
+- ``tried_packages`` knows what the queries of a few other packages mean.
 - ``assignment`` checks values on their way into a column, and ``distinct`` writes ``distinct(*fields)``.
 - ``index_terms``, ``grouping`` and ``semi_joins`` choose the forms of a query for which SQLite uses an index.
 - ``shortcuts`` names those forms and can switch them off. ``choosing`` keeps them only where ``probing`` shows that

@@ -8,6 +8,8 @@ from typing import Any, Final
 
 from django.db.models.sql import compiler as django_compiler
 
+from .tried_packages import order_siblings_as_numbers
+
 _MODULES: Final = frozenset(
     ("django_raftsqlite.backend.lossless.compiler", "django_raftsqlite.backend.postgresql.compiler")
 )
@@ -46,5 +48,7 @@ def extend_to_libraries() -> None:
             operations = getattr(self.connection, "ops", None)  # some libraries pass no connection
             if (module := getattr(operations, "compiler_module", None)) in _MODULES:
                 self.__class__ = _translating(self.__class__, module)
+                if self.connection.compatibility == "postgresql":
+                    order_siblings_as_numbers(self.query)
 
     django_compiler.SQLCompiler.__init__ = initialize  # type: ignore[method-assign]

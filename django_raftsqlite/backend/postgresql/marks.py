@@ -19,6 +19,7 @@ from .expressions.sql import refusal
 from .expressions.types import formula_of
 from .table import KINDS, OPERATIONS, Mark, Row
 from .translations import Sql, Translation, is_customized, stock_bases, translations_of, writes_own_sql
+from .tried_packages import RIGHT_WITHOUT_AS_SQLITE, as_djangos
 
 _LEAVES: Final = frozenset((Col, Value, Ref, PositionRef, Star, type(None)))
 """The nodes below which nothing is compiled."""
@@ -49,6 +50,9 @@ def _refuse_the_rest(node: Any, compiler: Any) -> None:
 
 
 def _of_own_sql(node: Any, compiler: Any) -> Sql | None:
+    if (same := as_djangos(node)) is not None:
+        sql: Sql = compiler.compile(same)
+        return sql
     found = None
     if writes_own_sql(node):
         _check_formula(node, compiler)
@@ -63,7 +67,7 @@ def row_of(node_class: type) -> Row | None:
     """Return the row of a class, or None if Django does not write its SQL. Refuse a class that has no right SQL."""
     name = f"{node_class.__module__}.{node_class.__qualname__}"
     is_own = stock_bases(node_class)[-1] is not object
-    if _has_sql_only_for_postgresql(node_class, is_own=is_own):
+    if name not in RIGHT_WITHOUT_AS_SQLITE and _has_sql_only_for_postgresql(node_class, is_own=is_own):
         raise refusal(
             f"{name}.as_postgresql()",
             'Django calls it only for the vendor "postgresql". Give the class a method as_sqlite() that computes the '

@@ -16,6 +16,7 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from ...backend.configuration.setups import POSTGRESQL_OPTIONS, postgresql_setup, sqlite_setup
 from ...backend.nodes import aliases
 from ...ops.assessing.sources import shown
+from ...ops.packages.table import used
 from ..arguments import Verbs, add_settings
 from ..context import Context
 
@@ -71,6 +72,7 @@ def run(context: Context) -> None:
     if found.postgresql and not connections.settings[DEFAULT_DB_ALIAS]["OPTIONS"].get("collation"):
         title = 'Lists ordered by text keep their order only with OPTIONS["collation"] = "en_US", such as'
         _write(context, title, _places(found.ordered_by_text()))
+    _write(context, "Packages that were tried on this backend (docs/packages.md)", _packages())
     _write(context, "Not seen", _unseen(found))
     if DEFAULT_DB_ALIAS not in aliases():
         _write(context, "To switch, add these lines at the end of the settings", _setup(postgresql=found.postgresql))
@@ -100,6 +102,12 @@ def _write(context: Context, title: str, lines: Iterable[str]) -> None:
 def _places(findings: Iterable[Finding]) -> Iterator[str]:
     for path, group in groupby(sorted(findings), lambda each: each.path):
         yield f"{path}:{', '.join(str(each.line) for each in group)}"
+
+
+def _packages() -> Iterator[str]:
+    for each in used():
+        step = f"After raft copy, run: manage.py {each.after_copy}" if each.after_copy else ""
+        yield " ".join(filter(None, [f"{each.name} {each.version} {each.result}.", each.note, step]))
 
 
 def _unseen(found: Assessment) -> Iterator[str]:

@@ -1,9 +1,8 @@
-"""System checks of what a site would lose silently: triggers, column types, features of apps, and traces."""
+"""System checks of what a site would lose silently: triggers and column types."""
 
 from __future__ import annotations
 
 import re
-import sys
 from collections.abc import Iterator, Mapping, Sequence
 from types import SimpleNamespace
 from typing import Any, Final
@@ -12,7 +11,6 @@ from django.apps import apps
 from django.core import checks
 from django.db import connections, router
 
-from ... import dbapi
 from ...backend.configuration import Configuration
 from ...core.common.interruptions import raise_if_interruption
 
@@ -22,30 +20,13 @@ _KNOWN_TYPE: Final = re.compile(
     re.IGNORECASE,
 )
 """The column types that keep their meaning, and those that E033 refuses."""
-_NO_STEMS: Final = 'its database search has no stems or stop words, so "recipe" does not find "recipes"'
-_LOSSES: Final = {
-    "modelsearch": _NO_STEMS,
-    "pghistory": "its triggers record no history",
-    "pgtrigger": "it installs no triggers",
-    "wagtail.search": _NO_STEMS,
-    "watson": "it searches by regular expressions, without stems or ranks",
-}
-"""What each of these apps loses if ``connection.vendor`` is not "postgresql"."""
-_TRACED_DRIVERS: Final = ("psycopg", "psycopg2", "sqlite3")
 
 
 def of_project(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:
-    """Report what has no effect, or less, on the aliases with ``"compatibility": "postgresql"``."""
+    """Report what has no effect on the aliases with ``"compatibility": "postgresql"``."""
     aliases = [alias for alias, each in configurations.items() if each.compatibility == "postgresql"]
     for alias in aliases:
         yield from of_models(alias)
-    for app in apps.get_app_configs():
-        if app.name in _LOSSES and any(router.allow_migrate(alias, app.label) for alias in aliases):
-            yield checks.Warning(
-                f"The app {app.name} does less than on PostgreSQL: {_LOSSES[app.name]}.",
-                hint='If the site does not need that, add "raftsqlite.W063" to SILENCED_SYSTEM_CHECKS.',
-                id="raftsqlite.W063",
-            )
 
 
 def of_models(alias: str) -> Iterator[checks.CheckMessage]:
@@ -75,20 +56,6 @@ def _of_types(alias: str, metas: Sequence[Any]) -> Iterator[checks.CheckMessage]
             'types are not checked, and may store the text "1.10" as the number 1.1: let db_type() return "text". '
             'If neither matters for your values, add "raftsqlite.E071" to SILENCED_SYSTEM_CHECKS.',
             id="raftsqlite.E071",
-        )
-
-
-def of_tracing(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:
-    """Warn if OpenTelemetry traces the queries of another driver, but not those of this one."""
-    used = [name for name in _TRACED_DRIVERS if f"opentelemetry.instrumentation.{name}" in sys.modules]
-    if used and configurations and not hasattr(dbapi.connect, "__wrapped__"):
-        yield checks.Warning(
-            f"OpenTelemetry's instrumentor for {used[0]} does not see this backend's queries.",
-            hint="Add these lines to your settings (docs/metrics.md#traces):\n"
-            "    from django_raftsqlite import dbapi\n"
-            "    from opentelemetry.instrumentation.dbapi import trace_integration\n\n"
-            '    trace_integration(dbapi, "connect", "sqlite")',
-            id="raftsqlite.W070",
         )
 
 

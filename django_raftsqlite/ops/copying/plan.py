@@ -12,6 +12,8 @@ from django.db.backends.utils import strip_quotes, truncate_name
 from ...backend.migrating.watches import POSITIONS
 from ...backend.postgresql.expressions.types import column_field, type_of_field
 from ...backend.postgresql.marker import MARKER
+from ..packages.table import used
+from . import watson
 from .codecs import SEARCH_VECTOR, Codec, codec_for, codec_of, is_compatible, stored_type
 from .engines import CopyFailed, Engine
 from .tables import Table
@@ -54,6 +56,18 @@ class Plan:
             self.notes.append(f"Not copied, for lack of a model or of a table in {target.alias}: {', '.join(left)}.")
         if derived := sorted((source.derived - pairs.keys()) | target.derived):
             self.notes.append(f"Search tables and stored views are not copied. Rebuild them: {', '.join(derived)}.")
+        if type(source) is not type(target):
+            self._adapt_packages()
+
+    def _adapt_packages(self) -> None:
+        """Deal with the packages that store other values on PostgreSQL than on SQLite."""
+        for old, _ in self.pairs:
+            if old.model._meta.label == watson.LABEL:
+                old.edits.append(watson.respelling(old, self.target))
+        steps = (each for each in used() if each.after_copy)
+        self.notes += [
+            f"After the copy, {each.name} needs this command: manage.py {each.after_copy}" for each in steps
+        ]
 
     def _pair_columns(self, old: Table, new: Table) -> None:
         """List the columns of the model's fields in both tables, and all other columns of the source."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -22,6 +22,7 @@ class Table:
     """A model's table in one database. Both sides of a copy list their ``columns`` in the same order.
 
     ``fields`` has the field of each column, or None. The columns that the target generates come last.
+    ``edits`` change the source's rows where the target needs other values.
     """
 
     engine: Engine
@@ -30,6 +31,7 @@ class Table:
     columns: list[str] = field(default_factory=list)
     codecs: list[Codec] = field(default_factory=list)
     fields: list[Any] = field(default_factory=list)
+    edits: list[Callable[[Rows], Rows]] = field(default_factory=list)
 
     @property
     def key(self) -> list[int]:
@@ -50,7 +52,10 @@ class Table:
 
     def batches(self) -> Iterator[Rows]:
         """Yield all rows in their common form."""
-        return map(self.decode, self.engine.read(self.name, self.columns))
+        batches: Iterator[Rows] = map(self.decode, self.engine.read(self.name, self.columns))
+        for edit in self.edits:
+            batches = map(edit, batches)
+        return batches
 
     def decode(self, rows: Rows) -> Rows:
         """Return stored rows in their common form."""

@@ -135,8 +135,9 @@ def test_the_lines_that_a_check_asks_for_make_opentelemetry_trace_each_query(tmp
     project = Site(tmp_path, "base")
     project.use("untraced")
     checked = "import django; django.setup(); from django.core import checks; print(*checks.run_checks())"
-    warning, recipe = project.run("-c", checked).split("#traces):\n")
-    assert "W070) OpenTelemetry's instrumentor for sqlite3" in warning
+    error, hint = project.run("-c", checked).split("your settings:\n")
+    recipe = hint.partition("\nIf the site")[0]
+    assert "(raftsqlite.E063.opentelemetry-instrumentation-psycopg)" in error
     assert dedent(recipe).strip() == block("metrics.md", "trace_integration").strip()
     project.use("traced", dedent(recipe))
     printed = project.run("-c", f"import django; django.setup()\n{TRACED}").splitlines()[-1]

@@ -42,6 +42,13 @@ def _remedy(found: Comparison) -> str:
     return "\n  ".join([*dict.fromkeys(found.warnings), advice, "migrations.RunSQL([", *statements, "])"])
 
 
+def _lacks_only_hidden_indexes(model: Any, found: Comparison, migrated: Comparison) -> bool:
+    """Return whether the migrations lack only indexes that makemigrations cannot see, such as django-mptt's."""
+    hidden = [] if "indexes" in model._meta.original_attrs else [each.name.lower() for each in model._meta.indexes]
+    lacking = set(found.differences) - set(migrated.differences)
+    return bool(lacking) and all(any(name in text.lower() for name in hidden) for text in lacking)
+
+
 class _Database:
     def __init__(self, connection: Any, skipped: Collection[str]) -> None:
         executor = MigrationExecutor(connection)
@@ -88,6 +95,8 @@ class _Database:
             if app in only_migrated:
                 if migrated is None:
                     return
+                found = migrated
+            elif migrated is not None and _lacks_only_hidden_indexes(model, found, migrated):
                 found = migrated
             elif migrated is None or not set(found.differences) <= set(migrated.differences):
                 first = "The migrations do not describe this model, so first run makemigrations and migrate."

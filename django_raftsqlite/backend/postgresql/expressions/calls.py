@@ -22,6 +22,7 @@ from . import formulas
 _INTEGER: Final[Any] = models.IntegerField()
 _FLOAT: Final[Any] = models.FloatField()
 _TEXT: Final[Any] = models.TextField()
+COUNT: Final[Any] = models.BigIntegerField()
 _RESULTS: Final[dict[str, Any]] = {
     **dict.fromkeys(("char_length", "levenshtein", "strpos", "jsonb_array_length"), _INTEGER),
     **dict.fromkeys(("array_length", "array_position", "cardinality"), _INTEGER),
@@ -125,6 +126,11 @@ def is_inferred(node: Any) -> bool:
     field = djangos_field(node)
     arguments = getattr(node, "source_expressions", ())
     return field is None or type(field) is models.Field or any(field is djangos_field(each) for each in arguments)
+
+
+def is_untyped_count(node: Any) -> bool:
+    """Return whether a Func counts, and Django gives it the type of what it counts."""
+    return isinstance(node, models.Func) and is_inferred(node) and outer_call(text_of(node))[0] == "count"
 
 
 def function_of(node: Any) -> str:

@@ -6,6 +6,7 @@ subclass. The translations here add the conversion of other types to text, and q
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import cache
 from typing import Any, Final
 
@@ -37,6 +38,20 @@ PATTERN_OPERATORS: Final = {
 
 _MAX_GLOB: Final = 2_500
 """The longest constant that becomes a GLOB pattern. A pattern has at most 50,000 bytes."""
+
+
+class Operators(dict[str, str]):
+    """A connection's ``operators``. They list no regular expression, so that Django asks ``regex_lookup()``.
+
+    django-watson reads "iregex" without looking first. It gets SQLite's operator, which suits its escaped words.
+    """
+
+    def __init__(self, sqlites: Mapping[str, str]) -> None:
+        super().__init__({name: sql for name, sql in sqlites.items() if "regex" not in name} | OPERATORS)
+        self._unlisted = {"iregex": sqlites["iregex"]}
+
+    def __missing__(self, name: str) -> str:
+        return self._unlisted[name]
 
 
 @cache

@@ -112,7 +112,7 @@ def is_untyped(constant: Any) -> bool:
 def _field_of_call(node: Any) -> Any:
     field = calls.djangos_field(node)
     if not (name := calls.function_of(node)):
-        return field
+        return calls.COUNT if calls.is_untyped_count(node) else field
     result = calls.result_of(name, map(declared_field, getattr(node, "source_expressions", ())))
     declared = type_of_field(field).kind
     kind = type_of_field(result).kind

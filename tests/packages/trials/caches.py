@@ -1,0 +1,114 @@
+"""Packages that keep queries, settings or counts in a cache."""
+
+from django.db import connection, transaction
+from django.http import HttpResponse
+from django.urls import path
+
+from .registry import Job, names, trial, visitor
+
+
+def _cached_queries(shop):
+    """Return a job that reads before and after changes, and counts the queries of each read."""
+
+    def read():
+        from django.test.utils import CaptureQueriesContext
+
+        with CaptureQueriesContext(connection) as queries:
+            return names(shop.Item.objects.filter(price__gt=1).order_by("name")), len(queries)
+
+    def ask():
+        yield read(), read()
+        shop.item("apple").delete()
+        yield read(), read()
+        with transaction.atomic():
+            shop.Item.objects.create(name="fig", price=2)
+            yield read()
+            transaction.set_rollback(True)
+        yield read()
+
+    return Job(ask, shop.stock)
+
+
+@trial("django-cachalot", "cachalot")
+def cachalot(shop):
+    return _cached_queries(shop)
+
+
+@trial(
+    "django-cacheops",
+    "cacheops",
+    settings="""
+    CACHEOPS_REDIS = {"host": "127.0.0.1", "port": int(os.environ["REDIS_PORT"])}
+    CACHEOPS_PREFIX = lambda query: f"{os.getpid()}:"
+    CACHEOPS = {"shop.item": {"ops": "all", "timeout": 600}}
+    """,
+)
+def cacheops(shop):
+    return _cached_queries(shop)
+
+
+@trial(
+    "django-constance",
+    "constance",
+    settings="""
+    from decimal import Decimal
+    CONSTANCE_BACKEND = "constance.backends.database.DatabaseBackend"
+    CONSTANCE_CONFIG = {"RATE": (Decimal("0.10"), "a rate"), "MOTTO": ("none", "a text")}
+    if "cache" in DATABASES:
+        CONSTANCE_DATABASE_CACHE_BACKEND = "default"
+    """,
+)
+def constance(shop):
+    def ask():
+        from constance import config
+        from constance.models import Constance
+
+        yield config.RATE, config.MOTTO
+        config.RATE *= 3
+        config.MOTTO = "été"
+        yield config.RATE, config.MOTTO, list(Constance.objects.order_by("key").values_list("key", "value"))
+
+    return Job(ask)
+
+
+@trial("django-waffle", "waffle")
+def waffle(shop):
+    def is_on(name):
+        from django.test import RequestFactory
+        from waffle import flag_is_active
+
+        request = RequestFactory().get("/")
+        request.user = shop.user(name)
+        return flag_is_active(request, "beta")
+
+    def ask():
+        from waffle.models import Flag
+
+        flag = Flag.objects.create(name="beta")
+        flag.users.add(shop.user("ann"))
+        yield bool(is_on("ann")), bool(is_on("bob"))
+        flag.everyone = True
+        flag.save()
+        yield is_on("bob")
+
+    return Job(ask)
+
+
+@trial(
+    "django-ratelimit",
+    "django_ratelimit",
+    on_postgresql="""
+    CACHES = {"default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}}
+    SILENCED_SYSTEM_CHECKS = ["django_ratelimit.E003"]
+    """,
+)
+def ratelimit(shop):
+    def ask():
+        from django_ratelimit.decorators import ratelimit
+
+        client = visitor(path("limited/", ratelimit(key="user", rate="2/1000d")(lambda request: HttpResponse())))
+        for name in ("ann", "bob"):
+            client.force_login(shop.user(name))
+            yield [client.get("/limited/").status_code for _ in range(3)]
+
+    return Job(ask)
