@@ -335,6 +335,6 @@ def _by_text(sql: str) -> Actions:
 
     Such a connection sees no triggers, so it can prepare neither a write to a view nor DROP TRIGGER.
     """
-    actions = Actions({"main"}, {"main"}, selects=True)
+    actions = Actions(schemas={"main"}, written={"main"}, selects=True)
     actions.calls[None] = {token.name.lower() for token in tokens(sql)}
     return actions

@@ -42,6 +42,8 @@ _ACTIONS_ON_A_TABLE: Final = {
 }
 """The defining actions whose second argument is a table."""
 _SILENT_ACTIONS: Final = {apsw.SQLITE_SELECT, apsw.SQLITE_READ, apsw.SQLITE_RECURSIVE}
+_CONSTANTS: Final = frozenset({"Variable", "Null", "Integer", "Int64", "Real", "String8", "Blob"})
+"""The opcodes that only load a value. They are most of a large INSERT, and are left out."""
 _MAIN: Final = 0
 _SCHEMA_PAGE: Final = 1
 _ROOTPAGE_COLUMN: Final = 3
@@ -283,7 +285,7 @@ def _rows(connection: apsw.Connection, sql: str) -> Iterator[Any]:
         cursor.execute(sql, _UNBOUND, can_cache=False, explain=1)
         while True:
             with suppress(UnicodeDecodeError):  # an instruction that holds a BLOB; the cursor goes on after it
-                yield from (row for row in cursor)
+                yield from (row for row in cursor if row[1] not in _CONSTANTS)
                 return
     finally:
         cursor.close(True)

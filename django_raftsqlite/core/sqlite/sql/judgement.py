@@ -105,7 +105,7 @@ class Judge:
     """The judgements for a dry run's connection. The thread that uses the connection owns the object."""
 
     def __init__(self, connection: SQLiteConnection) -> None:
-        self._connection = lambda: connection
+        self._connection: Callable[[], SQLiteConnection] = lambda: connection
         self._contents: dict[str, ContentVerdict] = {}
         self._judgements = PerStatement(partial(judgement_of, contents=self._contents))
 

@@ -109,6 +109,11 @@ def test_a_write_outside_the_dialect_is_refused_and_changes_nothing(site, schema
         (TABLE, 'WITH "replace" (a) AS (VALUES (1)) REPLACE INTO t SELECT replace(a, 1, 2) FROM "replace"'),
         (TABLE, "INSERT INTO t SELECT name FROM pragma_table_info('t')"),
         (TABLE, "INSERT INTO t VALUES ('_raftsqlite_x')"),
+        (
+            f"{TABLE}; CREATE VIEW v AS SELECT x FROM t;"
+            " CREATE TRIGGER g INSTEAD OF INSERT ON v BEGIN INSERT INTO t VALUES (new.x); END",
+            "REPLACE INTO v VALUES (1)",
+        ),
         ("CREATE TABLE t (x, y DEFAULT '_raftsqlite_x')", "INSERT INTO t (x) SELECT 1 AS _raftsqlite_x"),
         (TABLE, "WITH dbstat (a) AS (VALUES (1)) INSERT INTO t SELECT count(*) FROM dbstat, json_each('[1]')"),
         (content("random()"), "INSERT INTO t SELECT a FROM found"),
@@ -283,6 +288,17 @@ def test_an_insert_of_a_union_waits_for_the_row_that_it_would_ignore(site):
     waiting = site.start(other.execute, "INSERT OR IGNORE INTO tag VALUES ('a', 1) UNION ALL VALUES ('b', 1)")
     holder.commit()
     assert waiting.result().rowcount == 2
+
+
+@pytest.mark.parametrize("drop", ["DROP INDEX i", "DROP TRIGGER g"])
+def test_a_change_of_the_schema_waits_for_the_rows_of_a_table_that_it_does_not_name(site, drop):
+    site.plain.executescript(f"{trigger('SELECT 1')}; CREATE INDEX i ON t (x)")
+    holder = site.begin("INSERT INTO t VALUES (1)")
+    waiting = site.start(site.connect().execute, drop)
+    assert not waiting.done()
+    holder.commit()
+    waiting.result()
+    assert site.rows("SELECT x FROM t") == [(1,)]
 
 
 @pytest.mark.parametrize(("clause", "is_immediate"), [("DEFERRABLE", False), ("NOT DEFERRABLE", True)])
