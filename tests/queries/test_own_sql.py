@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from decimal import Decimal as D
+from uuid import UUID
 
 import pytest
 from django.db import DatabaseError, connection, connections, models
 from django.db.models import Avg, F, Func, OuterRef, Subquery, Sum, Value
 from django.db.models.expressions import RawSQL
-from django.db.models.functions import Coalesce, Greatest
+from django.db.models.functions import Cast, Coalesce, Greatest
 from django.db.models.sql import Query
 from django.db.models.sql.compiler import SQLCompiler
 from django.db.utils import ConnectionHandler
@@ -198,3 +199,39 @@ def test_a_count_without_a_type_is_an_integer_whatever_it_counts(databases):
         return [rows.values_list("n")]
 
     assert databases.same(ask, Article).error is None
+
+
+Indexed = model_of(
+    {"key": models.UUIDField(null=True), "object_id": models.CharField(max_length=40)}, ordering=["id"]
+)
+
+
+def test_a_uuid_equals_its_text_where_postgresql_needs_a_cast(databases):
+    def ask():
+        first, second, third = (UUID(int=number << 70 | 0xABC) for number in (1, 2, 3))
+        given = [(first, str(second)), (second, str(second)), (third, first.hex), (None, str(UUID(int=4)))]
+        Indexed.objects.bulk_create(Indexed(number, *each) for number, each in enumerate(given, 1))
+        rows = Indexed.objects.annotate(text=F("object_id"))
+        if connection.vendor == "postgresql":
+            rows = Indexed.objects.annotate(text=Cast("object_id", models.UUIDField()))
+        found = [
+            rows.filter(key__in=rows.values("text")),
+            rows.exclude(key__in=Subquery(rows.filter(id__lt=3).values("text"))),
+            rows.filter(text__in=rows.values("key")),
+            rows.filter(key=F("text")),
+            rows.filter(models.Exists(rows.filter(text=OuterRef("key")))),
+        ]
+        return [each.values_list("id") for each in found]
+
+    assert databases.same(ask, Indexed).error is None
+
+
+def test_siblings_by_one_signed_integer_get_a_second_field(databases):
+    def order_of(given):
+        query = OwnQuery(Article)
+        query.sibling_order = given
+        return query.get_compiler(connection=databases.here).query.sibling_order
+
+    assert order_of("n") == order_of(["n"]) == ["n", "pk"]
+    for kept in ("-n", "price", ["n", "price"], [F("n").asc()]):
+        assert order_of(kept) == kept

@@ -25,12 +25,9 @@ from .containers import ContainerOperations
 from .converters import converters_of, read_computed, read_decimal
 from .expressions import decimals, float4, types
 from .expressions.casts import as_text
-from .expressions.sql import Rewritten, fill, is_condition, ordinary
+from .expressions.comparisons import as_stored_uuid
+from .expressions.sql import Rewritten, is_condition
 from .raw.values import Use, spelled
-
-
-def _as_stored_uuid(node: Any, compiler: Any) -> Any:
-    return fill("lower(replace({0}, '-', ''))", ordinary(node, compiler))
 
 
 class DatabaseOperations(ContainerOperations, PlainOperations):
@@ -101,7 +98,7 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
         lhs, rhs = super().prepare_join_on_clause(lhs_table, lhs_field, rhs_table, rhs_field)
         kinds = types.type_of_field(lhs_field).kind, types.type_of_field(rhs_field).kind
         if kinds == ("text", "uuid"):
-            return Rewritten(lhs, _as_stored_uuid), rhs
+            return Rewritten(lhs, as_stored_uuid), rhs
         if kinds == ("uuid", "text"):
             return Rewritten(lhs, as_text), rhs
         return lhs, rhs

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import operator
-from typing import Any
+from typing import Any, Final
 
 from django.db import models
 from django.db.models import functions, lookups
@@ -14,8 +14,8 @@ from django.db.models.sql.constants import LOUTER
 from ..collation.expressions import sort_key
 from ..translations import Sql, translates
 from . import calls, everyday, types
-from .casts import as_address, coerced, refuse_time_beside_duration, without_midnight
-from .sql import COMPARISONS, INEQUALITIES, Rewritten, by_django, fill, refusal, replaced
+from .casts import as_address, as_text, coerced, refuse_time_beside_duration, without_midnight
+from .sql import COMPARISONS, INEQUALITIES, Rewritten, by_django, fill, ordinary, refusal, replaced
 from .types import MOMENTS, Type, type_of
 
 
@@ -89,6 +89,8 @@ def _with_expressions(node: Any, compiler: Any, lhs: Type, field: Any, *, ordere
     """Compare with expressions, after both sides have taken a common form. ``lhs`` and ``field`` are the left's."""
     if ordered and (type_of(node.rhs) if lhs == types.UNKNOWN else lhs).kind == "inet":
         return _in_order_of_addresses(node, compiler)
+    if (found := _uuid_with_text(node, compiler, lhs)) is not None:
+        return found
     copy = node.copy()
     many = isinstance(node, lookups.In | lookups.Range)
     if many and not isinstance(node.rhs, ExpressionList):
@@ -103,6 +105,37 @@ def _with_expressions(node: Any, compiler: Any, lhs: Type, field: Any, *, ordere
         return None
     copy.rhs = ExpressionList(*changed) if many else changed[0]
     return by_django(copy, compiler)
+
+
+_STORED_UUID: Final = "lower(replace({0}, '-', ''))"
+
+
+def as_stored_uuid(node: Any, compiler: Any) -> Sql:
+    """Return a text in the form in which a UUID is stored."""
+    return fill(_STORED_UUID, ordinary(node, compiler))
+
+
+def _uuid_with_text(node: Any, compiler: Any, lhs: Type) -> Sql | None:
+    """Let a UUID equal its text, with or without hyphens. The left side keeps its index, except a text before `in`.
+
+    PostgreSQL has no such comparison, but packages such as Wagtail's search write it for SQLite.
+    """
+    is_subquery = isinstance(node, lookups.In) and isinstance(node.rhs, Query | models.Subquery)
+    if lhs.kind not in {"uuid", "text"} or not (is_subquery or isinstance(node, lookups.Exact)):
+        return None
+    if {lhs.kind, type_of(node.rhs).kind} != {"uuid", "text"} or not compiler.query.alias_cols:
+        return None
+    left = ordinary(node.lhs, compiler)
+    if not is_subquery:
+        if lhs.kind == "uuid":
+            return fill("{0} = {1}", left, as_stored_uuid(node.rhs, compiler))
+        return fill("{0} IN ({1}, {2})", left, as_text(node.rhs, compiler), ordinary(node.rhs, compiler))
+    _note_set(node, compiler)
+    rows = node.process_rhs(compiler, compiler.connection)
+    if lhs.kind == "text":
+        return fill("{0} IN {1}", fill(_STORED_UUID, left), rows)
+    stored = fill(_STORED_UUID, ('"the text"', []))
+    return fill('{0} IN (WITH "the texts"("the text") AS {1} SELECT {2} FROM "the texts")', left, rows, stored)
 
 
 def _in_order_of_addresses(node: Any, compiler: Any) -> Sql:
