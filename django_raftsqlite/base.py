@@ -192,6 +192,8 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         )
         connection.read_committed = configuration.read_committed
         connection.fences = self._fences
+        if configuration.read_only:
+            connection._refuse_writes()
         if self.compatibility == "postgresql":
             connection._imitate_psycopg()
         if configuration.transaction_mode not in {"IMMEDIATE", "EXCLUSIVE"}:

@@ -127,7 +127,8 @@ def flush(*, using: str = DEFAULT_DB_ALIAS, timeout: float | None = None) -> boo
     """Wait until this process's earlier writes have succeeded or failed. Return False after ``timeout`` seconds."""
     connection = connections[using]
     _refuse_within_a_transaction(connection, "flush")
-    return connection.in_atomic_block or _gateway(connection).batches.flush(timeout)
+    with connection.wrap_database_errors:
+        return connection.in_atomic_block or _gateway(connection).batches.flush(timeout)
 
 
 def _as_raw_sql(connection: Any, statements: Sequence[Statement]) -> Sequence[Statement]:
@@ -153,7 +154,9 @@ def _asked(connection: Any, statements: Sequence[Statement]) -> list[tuple[str, 
             for each in asked:
                 check_statement(connection.connection, *each)
     if has_node(connection):
-        _gateway(connection)  # a test that must not use the database is told so first
+        node = _gateway(connection)  # a test that must not use the database is told so first
+        with connection.wrap_database_errors:
+            node.require_writable("a batch or a queued write")
         check_queued(connection)
     return asked
 

@@ -15,7 +15,7 @@ from django.http import HttpRequest, HttpResponse, HttpResponseBase, HttpRespons
 from django.utils.cache import add_never_cache_headers, patch_vary_headers
 
 from .backend.consistency import UserSession, user_session
-from .backend.nodes import aliases
+from .backend.nodes import aliases_and_mirrors
 from .backend.tokens import committed, decode, encode
 from .core.driver.freshness import SeenState
 from .core.exceptions import Error
@@ -105,7 +105,7 @@ class SessionConsistencyMiddleware:
             logger.warning("this node could not catch up with the user's session: %s", exception)
         elif exception.reason in OF_THIS_NODE:
             logger.error("another node may be able to answer %s: %s", request.path, exception)
-        elif request.method in SAFE_METHODS or len(aliases()) == len(connections.settings):
+        elif request.method in SAFE_METHODS or len(aliases_and_mirrors()) == len(connections.settings):
             logger.error("the cluster cannot serve %s at the moment: %s", request.path, exception)
         else:
             return None  # it may have committed in a database of another backend

@@ -21,6 +21,7 @@ from ..core.common.unhooked import UnhookedConnection
 from ..core.node.registry import close_node
 from ..core.sqlite.tables import drop_internal_tables
 from .configuration import TEST
+from .configuration.read_only import writable
 
 __all__ = ["DatabaseCreation"]
 
@@ -65,7 +66,8 @@ class DatabaseCreation(SQLiteDatabaseCreation):
         # Django's own tests make a test database while there is one.
         settings_dict = self.connection.settings_dict
         self._outer.append((settings_dict.get(TEST), settings_dict["TEST"]["NAME"]))
-        return super().create_test_db(*args, **kwargs)
+        with writable(self.connection):
+            return super().create_test_db(*args, **kwargs)
 
     def _get_test_db_name(self) -> str:
         if self._name is None:

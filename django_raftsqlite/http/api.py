@@ -14,11 +14,13 @@ from pathlib import Path
 from typing import IO, Any, NamedTuple
 
 import apsw
-from django.core.exceptions import SuspiciousOperation
+from django.core.exceptions import ImproperlyConfigured, SuspiciousOperation
 from django.core.handlers.asgi import ASGIRequest
+from django.db import connections
 from django.http import FileResponse, HttpRequest, HttpResponse
 from django.http.response import HttpResponseBase
 
+from ..backend.configuration.read_only import is_read_only
 from ..backend.gateway import Gateway, NodeConfig
 from ..backend.web.http_tables import ALL_TABLES, AllowedTables, listed_tables
 from ..core.common.clock import monotonic
@@ -71,6 +73,11 @@ class Api:
     """
 
     def __init__(self, alias: str, config: NodeConfig, users: Users, backups: Path | None = None) -> None:
+        if is_read_only(connections.settings.get(alias, {})):
+            raise ImproperlyConfigured(
+                f'DATABASES["{alias}"] is read-only, which the HTTP API would not respect. Serve another alias, and '
+                'give its users only the permission "query".'
+            )
         self.advertised: Advertised | None = None
         self._alias = alias
         self._config = config

@@ -15,7 +15,7 @@ from django.db import connections
 from ..backend.configuration import Configuration, configure
 from ..backend.configuration.following import with_followers
 from ..backend.configuration.setups import with_setups
-from ..backend.nodes import aliases
+from ..backend.nodes import aliases, aliases_and_mirrors, original
 from ..core.common.properties import cached_property
 from ..core.exceptions import OperationalError
 from ..core.node.api import NodeConfig
@@ -127,10 +127,12 @@ def configuration_of(alias: str) -> Configuration:
     settings = connections.settings
     if alias not in settings:
         raise CommandError(f"there is no database {alias!r}; DATABASES has {', '.join(map(repr, settings))}")
-    if alias not in aliases():
+    if alias not in aliases_and_mirrors():
         fault = (
             f'DATABASES["{alias}"]["ENGINE"] is {settings[alias]["ENGINE"]!r}, not "django_raftsqlite": '
             "it has no node"
         )
         raise CommandError(fault if aliases() else with_setups(fault))
+    if (other := original(alias)) is not None:
+        raise CommandError(f"{alias} is a read-only alias of {other}, whose node it uses: write --database {other}")
     return configure(alias, settings[alias])

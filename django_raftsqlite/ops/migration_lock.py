@@ -19,6 +19,7 @@ from django.db import DEFAULT_DB_ALIAS, OperationalError, connections, transacti
 from django.db.migrations.executor import MigrationExecutor
 
 from ..backend.configuration import TEST
+from ..backend.configuration.read_only import is_read_only
 from ..backend.consistency import reads
 from ..backend.gateway import gateway
 from ..backend.gateway.connections import fenced, has_node
@@ -107,7 +108,8 @@ def _stepping_in_turn(step: Callable[..., Any], *, forwards: bool) -> Callable[.
 
 
 def _needs_lock(connection: Any) -> bool:
-    return has_node(connection) and not connection.settings_dict.get(TEST)
+    settings_dict = connection.settings_dict
+    return has_node(connection) and not settings_dict.get(TEST) and not is_read_only(settings_dict)
 
 
 def _begins_run(connection: Any) -> bool:

@@ -13,7 +13,7 @@ from django.db.backends.base.validation import BaseDatabaseValidation
 from ..backend.configuration import TEST, Configuration, configure, find_problems
 from ..backend.configuration.purposes import only_caches
 from ..backend.consistency import reads
-from ..backend.nodes import aliases
+from ..backend.nodes import aliases, aliases_and_mirrors
 from ..core.node.start.members_file import is_alone
 from .checks import (
     caches,
@@ -75,7 +75,7 @@ def check_settings(
     found: Messages = [*packages.of_project(configurations)]
     if packages.breaks_routers(configurations):
         return found
-    for alias in aliases():
+    for alias in aliases_and_mirrors():
         if alias not in (databases or ()):
             found += check_alias(alias, connections.settings[alias])
     found += settings.of_all(configurations)

@@ -79,3 +79,9 @@ def test_a_part_of_the_database_and_a_wrong_file_are_refused_and_change_nothing(
     assert [each for each in refusals.values() if each not in said] == []
     assert said.endswith("[(2, True, 123456)]")
     assert not list(site.folder.glob("kept/*"))
+
+
+def test_without_the_connector_a_check_stops_the_backup_and_names_the_setting(site: Site) -> None:
+    site.use("without", "del DBBACKUP_CONNECTOR_MAPPING")
+    assert block("backup.md", "DBBACKUP_CONNECTOR_MAPPING").strip() in site.manage("dbbackup", status=1).stderr
+    assert not list(site.folder.glob("kept/*"))

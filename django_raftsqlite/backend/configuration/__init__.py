@@ -29,6 +29,7 @@ from .given import Given, Problem
 from .members import LOCALHOST, read_discovery, read_join, read_learner, read_members
 from .paths import read_mode, read_name
 from .purposes import holds_cache
+from .read_only import inherit, is_read_only, original_of
 from .security import check_security, read_credentials
 
 # A key of our own in a settings dictionary; Django's copies of it (threads, test workers) carry it along.
@@ -49,6 +50,7 @@ class Configuration:
     compatibility: str = "sqlite"
     round_decimals: bool = False
     collation: str | None = None
+    read_only: bool = False
 
 
 def configure(
@@ -83,6 +85,8 @@ def find_problems(alias: str, settings_dict: MutableMapping[str, Any]) -> list[P
 
 def _read(given: Given, databases: Databases | None) -> Configuration:
     given.check_keys()
+    if (original := original_of(given.database, databases)) is not None:
+        return _read_beside(given, original, connections.settings if databases is None else databases)
     if given.option("follows") is None and given.option("port_offset") is None:
         return _read_own(given)
     databases = connections.settings if databases is None else databases
@@ -96,6 +100,17 @@ def _read(given: Given, databases: Databases | None) -> Configuration:
         return _read_own(Given(given.alias, {}))  # what it inherits would be reported twice
     own = _read_own(given)
     return replace(own, node=follow(given, own.node, follows, first, databases))
+
+
+def _read_beside(given: Given, original: str, databases: Databases) -> Configuration:
+    """Read a read-only alias, which uses the node of its ``original``."""
+    try:
+        node = configure(original, databases[original], databases).node
+    except ImproperlyConfigured as error:
+        given.problem("E003", '["NAME"]', f"is that of {original!r}, whose settings are wrong:", str(error))
+        return _read_own(Given(given.alias, {}))  # what it inherits would be reported twice
+    inherit(given, original, databases[original])
+    return _read_connections(given, node)
 
 
 def _read_own(given: Given) -> Configuration:
@@ -160,6 +175,11 @@ def _read_own(given: Given) -> Configuration:
         second_secret=second_secret,
         founding_delay=min(BOOTSTRAP_DELAY_SECONDS, timeout / 2),  # the first write must not time out
     )
+    return _read_connections(given, node, tuple(secrets.files) if secrets else ())
+
+
+def _read_connections(given: Given, node: NodeConfig, secret_files: tuple[Path, ...] = ()) -> Configuration:
+    """Read how the connections to a node behave."""
     max_staleness = values.read_seconds(given, "max_staleness")
     compatibility = sql.read_compatibility(given)
     sql.check_skipped_migrations(given, compatibility)
@@ -171,10 +191,11 @@ def _read_own(given: Given) -> Configuration:
         Freshness(sql.read_level(given), max_staleness),
         sql.read_transaction_mode(given),
         sql.read_init_commands(given),
-        tuple(secrets.files) if secrets else (),
+        secret_files,
         slow_statement=values.read_seconds(given, "slow_statement") if reports_slow else None,
         read_committed=read_committed,
         compatibility=compatibility,
         round_decimals=given.flag("E007", "round_decimals", default=False),
         collation=sql.read_collation(given, compatibility),
+        read_only=is_read_only(given.database),
     )

@@ -49,8 +49,15 @@ def merge_environment(alias: str, settings_dict: MutableMapping[str, Any]) -> No
     # Once: a test runner changes NAME in the same dictionary, and a thread that connects later must see that.
     if MERGED in settings_dict:
         return
+    written = {key: settings_dict.get(key) for key in ("NAME", "OPTIONS")}
     merge(settings_dict, read_environment(alias))
-    settings_dict[MERGED] = True
+    settings_dict[MERGED] = written
+
+
+def as_written(settings_dict: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return the NAME and OPTIONS of an alias from before :func:`merge_environment`."""
+    written = settings_dict.get(MERGED)
+    return written if isinstance(written, Mapping) else settings_dict
 
 
 def read_environment(alias: str) -> Mapping[str, Any]:

@@ -28,6 +28,7 @@ from .environment import merge_environment
 from .given import Given
 from .members import LOCALHOST
 from .purposes import only_caches
+from .read_only import mirror, original_of
 
 PORT_OFFSET = 100
 HIGHEST_PORT = 65535
@@ -50,7 +51,8 @@ def followed_by(alias: str, databases: Databases | None = None) -> str | None:
 def with_followers(alias: str, databases: Databases | None = None) -> list[str]:
     """Return ``alias``, and then the aliases that follow it, in the order of DATABASES."""
     databases = connections.settings if databases is None else databases
-    return [alias, *(other for other in databases if followed_by(other, databases) == alias)]
+    followers = [other for other in databases if followed_by(other, databases) == alias]
+    return [alias, *(each for each in followers if original_of(databases[each], databases) is None)]
 
 
 def port_offset(alias: str, databases: Databases | None = None) -> int:
@@ -74,9 +76,13 @@ def shifted(address: str, offset: int) -> str:
 def complete(alias: str, settings_dict: MutableMapping[str, Any], databases: Databases | None = None) -> None:
     """Merge the environment into ``settings_dict``, and give a follower without a NAME one beside the first group's.
 
-    ``db.sqlite3`` and the alias ``cache`` make ``db-cache.sqlite3``. Raises ImproperlyConfigured.
+    ``db.sqlite3`` and the alias ``cache`` make ``db-cache.sqlite3``. A read-only alias mirrors its original.
+    Raises ImproperlyConfigured.
     """
     merge_environment(alias, settings_dict)
+    if (original := original_of(settings_dict, databases)) is not None:
+        mirror(settings_dict, original, (databases or connections.settings)[original])
+        return
     follows = followed_by(alias, {alias: settings_dict})
     if follows is None or settings_dict.get("NAME"):
         return
@@ -100,6 +106,7 @@ def read_follows(given: Given, databases: Databases) -> str | None:
         alias
         for alias, each in databases.items()
         if alias != given.alias and is_ours(each.get("ENGINE", "")) and followed_by(alias, databases) is None
+        if original_of(each, databases) is None
     ]
     if follows not in firsts:
         given.problem(

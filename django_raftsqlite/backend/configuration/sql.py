@@ -15,6 +15,7 @@ from ...core.sqlite.determinism.functions import FunctionRegistry, Registrar
 from .. import functions as postgresql_functions
 from ..functions import everyday
 from .given import Given
+from .read_only import is_query_only
 
 TRANSACTION_MODES = ("DEFERRED", "IMMEDIATE", "EXCLUSIVE")
 ISOLATION_LEVELS = ("serializable", "read committed")
@@ -83,6 +84,7 @@ def read_transaction_mode(given: Given) -> str | None:
 
 
 def read_init_commands(given: Given) -> tuple[str, ...]:
+    """Return the statements for a new connection, except the one that makes the alias read-only."""
     value = given.option("init_command")
     if value is None:
         return ()
@@ -94,7 +96,7 @@ def read_init_commands(given: Given) -> tuple[str, ...]:
             'Write SQL text, statements separated by ";", such as "PRAGMA cache_size=-20000".',
         )
         return ()
-    return tuple(command for part in value.split(";") if (command := part.strip()))
+    return tuple(command for part in value.split(";") if (command := part.strip()) and not is_query_only(part))
 
 
 def read_registrars(given: Given) -> tuple[Registrar, ...]:

@@ -6,7 +6,7 @@ import os
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Generic, NamedTuple, TypeVar
 
@@ -15,7 +15,7 @@ from django.db import DEFAULT_DB_ALIAS, connections
 
 from ...core.common.interruptions import Event
 from ...core.driver.connection import Connection
-from ...core.driver.errors import borrowed, from_reader
+from ...core.driver.errors import borrowed, from_reader, read_only_error
 from ...core.driver.freshness import Freshness, ensure
 from ...core.driver.reading import Readers
 from ...core.exceptions import Error, Unavailable
@@ -60,7 +60,8 @@ def gateway(alias: str) -> Gateway:
     """
     connection: Any = connections[alias]
     require_node(connection)
-    return Gateway.open(connection.get_connection_params()["configuration"].node)
+    configuration = connection.get_connection_params()["configuration"]
+    return Gateway(open_node(configuration.node), configuration.read_only)
 
 
 def is_standalone_beside_cluster(alias: str) -> bool:
@@ -79,10 +80,12 @@ class Gateway:
     """The operations that a service, such as the cache, may perform on this process's node. Any thread may use them.
 
     A gateway's reads and writes are not part of the caller's transaction. The methods raise the driver's PEP 249
-    exceptions, not Django's. Two gateways are equal if they refer to the same open node.
+    exceptions, not Django's. Two gateways are equal if they refer to the same open node. That of a read-only alias
+    neither writes nor locks.
     """
 
     _node: ProcessNode
+    _is_read_only: bool = field(default=False, compare=False)
 
     @classmethod
     def open(cls, config: NodeConfig) -> Gateway:
@@ -209,13 +212,20 @@ class Gateway:
 
     # ---- writing
 
+    def require_writable(self, what: str = "this write") -> None:
+        """Raise OperationalError if the alias is read-only."""
+        if self._is_read_only:
+            raise read_only_error(what)
+
     @property
     def batches(self) -> batches.Sender:
         """This process's queue of writes, which take effect in the order in which they were queued."""
+        self.require_writable()
         return batches.sender(self._node, self.config.timeout)
 
     def relay(self) -> Relay:
         """Return a new queue of writes that survive the end of this process."""
+        self.require_writable()
         return Relay(self._node)
 
     @property
@@ -231,6 +241,7 @@ class Gateway:
 
     def connect(self, timeout: float) -> Connection:
         """Open a PEP 249 connection, for example for :func:`.batches.run_together`. The caller must close it."""
+        self.require_writable()
         return Connection(self._node, timeout=timeout, patient=False)
 
     # ---- locks
@@ -239,6 +250,7 @@ class Gateway:
         self, name: str, *, lease: float, wait: float, claim: bytes | None = None, given_up: Event | None = None
     ) -> locks.Held:
         """Acquire a cluster-wide lock. :func:`.locks.take` explains the arguments."""
+        self.require_writable("a lock")
         return locks.take(self._node, name, lease=lease, wait=wait, claim=claim, given_up=given_up)
 
     def fenced_environment(self, held: locks.Held) -> Mapping[str, str]:

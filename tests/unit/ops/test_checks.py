@@ -120,7 +120,9 @@ def test_atomic_requests_that_take_the_lease_are_warned_about(tmp_path: Path, mo
     [
         ("PRAGMA cache_size=-20000; PRAGMA temp_store=MEMORY", []),
         ("PRAGMA journal_mode=DELETE", ["raftsqlite.E009"]),
-        ("PRAGMA unheard_of=1; pragma query_only = 1", ["raftsqlite.E009", "raftsqlite.E009"]),
+        ("PRAGMA unheard_of=1; pragma count_changes = 1", ["raftsqlite.E009", "raftsqlite.E009"]),
+        ("pragma query_only = 1", []),
+        ("PRAGMA main.query_only = 1", ["raftsqlite.E009"]),
         ("PRAGMA journal_mode=WAL", []),
         ("PRAGMA secure_delete=ON", ["raftsqlite.E009"]),
         ("PRAGMA secure_delete=0", []),

@@ -88,7 +88,7 @@ NODE_OWNED: Final[dict[str, str]] = {
     "locking_mode": "the processes of one machine share the file",
     "max_page_count": "it would make one node refuse writes that the others accept",
     "page_size": "the file's page size is fixed when the file is made",
-    "query_only": "readers cannot write anyway, and writes go through the log",
+    "query_only": 'only "PRAGMA query_only = ON" in OPTIONS["init_command"] makes an alias read-only',
     "reverse_unordered_selects": "it changes results on one connection",
     "schema_version": "only SQLite may set it",
     "secure_delete": "deleted rows would stay in the file, in the log and in the backups all the same",
