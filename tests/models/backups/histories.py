@@ -444,8 +444,11 @@ class World:
 
     def check_promise(self, site: Site) -> None:
         """The status sees all but damage within a file, and that a file cannot be read."""
-        promised = site.promised()
-        expected = site.reachable(site.archive, trusting=True)
+        files = None
+        # An archiver that has reported a problem may mend it meanwhile. Both sides must see the same files.
+        while files != (files := (self.bucket.listed(), len(self.bucket.deleted))):
+            promised = site.promised()
+            expected = site.reachable(site.archive, trusting=True)
         asked = {each.index for each in site.moments if each.archive == site.archive}
         wrong = (promised - expected) & asked
         require(not wrong, "the status promises only what the files lead to", sorted(wrong))
