@@ -246,7 +246,7 @@ def test_a_value_that_cannot_be_read_is_always_a_candidate(node: Gateway) -> Non
     index = GinIndex(fields=["name"], opclasses=["gin_trgm_ops"], name="one")
     rows = created(model_with("Row", {"name": models.TextField()}, index))
     rows.bulk_create(rows.model(name=n) for n in range(200))
-    run("UPDATE indexed_row SET name = 'needle' || CAST(x'ff' AS TEXT) WHERE id = 77")
+    run("UPDATE indexed_row SET name = 'needle' || CAST(x'ff' AS TEXT) WHERE id = 77 /* sqlite */")
     build()
     assert uses_index(rows.filter(name__contains="needle").count)
     assert compare(rows, Q(name__contains="needle")) == [77]

@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-import random
 import threading
-from collections import Counter
 from collections.abc import Iterator
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal as D
 from typing import Any
-from uuid import UUID
 
 import pytest
-from django.apps import apps
 from django.db import NotSupportedError, connection, models, transaction
 from django.db import migrations as ops
 from django.db.models import Exists, F, OuterRef, Sum
@@ -20,68 +16,20 @@ from django.db.models.expressions import RawSQL
 from django.db.transaction import TransactionManagementError
 
 from django_raftsqlite import batches
+from django_raftsqlite.backend.postgresql.raw import entry, functions
 from tests.support.seeds import choose_seed
 
-from .databases import Answer, Databases, as_default, rolled_back, running_databases
-from .declared import model_of
+from .databases import Databases, as_default, rolled_back
+from .deals import KEY, MIDNIGHT, NOON, ROWS, Deal, databases_with_deals, outcome
 from .migrating import applied, sql, tables
-
-NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
-MIDNIGHT = datetime(2026, 1, 2, tzinfo=UTC)
-KEY = UUID("abcdef00-0000-4000-8000-000000000001")
-Deal = model_of(
-    {
-        "code": models.CharField(max_length=12),
-        "note": models.TextField(null=True),
-        "price": models.DecimalField(max_digits=8, decimal_places=2),
-        "n": models.IntegerField(null=True),
-        "sold": models.DateTimeField(),
-        "day": models.DateField(),
-        "clock": models.TimeField(),
-        "span": models.DurationField(),
-        "token": models.UUIDField(),
-        "paid": models.BooleanField(),
-        "facts": models.JSONField(),
-    },
-    db_table="deal",
-)
-ROWS = [
-    ("Secret", "a_b", "10.00", 4, NOON),
-    ("secret", None, "0.10", None, MIDNIGHT),
-    ("Émile", "a*b", "0.20", 3, MIDNIGHT + timedelta(microseconds=5)),
-    ("zoe", "50%", "2.67", -7, NOON - timedelta(days=40)),
-    ("adam", "A\\b", "-1.15", 4, NOON + timedelta(hours=1)),
-]
+from .raw_statements import compared
+from .time_zones import storing_in
 
 
 @pytest.fixture(scope="module")
 def databases() -> Iterator[Databases]:
-    """Both databases, with the rows of an installed model."""
-    with running_databases("en_US") as running:
-        apps.register_model("queries", Deal)
-        try:
-            for each in running:
-                with as_default(each):
-                    with each.schema_editor() as editor:
-                        editor.create_model(Deal)
-                    Deal.objects.bulk_create(_deal(key, *row) for key, row in enumerate(ROWS, start=1))
-                    sql("CREATE VIEW shown AS SELECT * FROM deal")
-            yield running
-        finally:
-            del apps.all_models["queries"][Deal._meta.model_name]
-            apps.clear_cache()
-
-
-def _deal(key: int, code: str, note: str | None, price: str, n: int | None, sold: datetime) -> Any:
-    others = (
-        sold.date(),
-        sold.time(),
-        timedelta(hours=key),
-        UUID(int=KEY.int + key - 1),
-        key % 2,
-        {"a": key, "b": "x"},
-    )
-    return Deal(key, code, note, price, n, sold, *others)
+    with databases_with_deals() as running:
+        yield running
 
 
 def ids(text: str, params: Any = None) -> Any:
@@ -148,6 +96,15 @@ CONDITIONS = [
     ("round(n) >= %s AND mod(n, 2) = '0'", ["4"]),
     ("substr(code, %s) = 'zoe'", [-2]),
     ("substr(code, 1, %s) = 'zo'", ["2"]),
+    ("round(2.675, 2) = 2.68 AND round(n * 0.5) = 2", []),
+    ("round(CAST(n AS float) / 8) = 0 AND CAST(n * 0.5 AS integer) = 2", []),
+    ("(n & 1) = '1' OR 1 << n = %s", [2]),
+    ("%s = 1 AND n < 5e-1", ["01"]),
+    ("facts = %s", ['{"a": 1.0, "b": "x"}']),
+    ("id IN (SELECT id FROM (SELECT * FROM deal ORDER BY 2 LIMIT 2) s)", []),
+    ("id IN (SELECT k FROM (SELECT id AS k, sold AS code FROM deal) s WHERE code = '2026-01-02')", []),
+    ("id IN (SELECT id FROM tally WHERE mod(big, 2) = 1 AND weight > '-Infinity')", []),
+    ("id IN (SELECT id FROM gauge WHERE weight > %s - 0.1)", [2.3]),
     ("id IN (SELECT s.n FROM (SELECT n, 1 FROM deal GROUP BY n UNION SELECT 2, %s) s)", [1]),
 ]
 
@@ -202,6 +159,18 @@ def test_a_condition_finds_postgresqls_rows_in_each_kind_of_raw_sql(
         ("id IN (SELECT count(*) OVER (ORDER BY sold RANGE %s PRECEDING) FROM deal)", [timedelta(1)]),
         ("id IN (SELECT a.id FROM deal a, deal b RIGHT JOIN deal c ON c.id = b.id + 9)", []),
         ("sold IN (SELECT day FROM deal UNION SELECT sold FROM deal)", []),
+        ("n * %s = 0.3", [0.1]),
+        ("%s * 1e-1 = 0.3", [3]),
+        ("%s < 'B'", ["a"]),
+        ("%s = '2026-1-2'", [date(2026, 1, 2)]),
+        ("~ n + 1 = -6", []),
+        ("n & 7 << 30 < 0", []),
+        ("paid = n IN (3, 4)", []),
+        ("span / 7 > '00:20:00'", []),
+        ("length(x'1F') = 8", []),
+        ("code = (SELECT 'z'\n'oe')", []),
+        ("id = 1 /* a /* b */ + 1 -- */\n", []),
+        ("id IN (SELECT id FROM (SELECT * FROM deal JOIN gauge USING (id) ORDER BY 2 LIMIT 1) s)", []),
     ],
 )
 def test_what_sqlite_would_compute_otherwise_is_refused_unless_marked(
@@ -219,6 +188,65 @@ def test_what_sqlite_would_compute_otherwise_is_refused_unless_marked(
 def test_a_division_by_zero_is_an_error(databases: Databases) -> None:
     for text in ("id / (n - 4) = 0", "id % 0 = 0"):
         assert databases.same(lambda text=text: ids(text)).text == "raises DataError"
+
+
+@pytest.mark.parametrize(
+    ("value", "params"),
+    [("big + 1", []), ("big * %s / 4", [4]), ("sqrt(weight)", []), ("ln(id - 1)", []), ("acos(%s)", [2])],
+)
+def test_a_number_without_a_result_is_an_error(databases: Databases, value: str, params: Any) -> None:
+    assert databases.same(lambda: sql(f"SELECT {value} FROM gauge", params)).text == "raises DataError"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "SELECT id + 1, n * 2, count(*) FROM deal WHERE n > %s - 1 GROUP BY id",
+        'SELECT "id", "deal"."n" AS "x" FROM "deal" WHERE "code" = %s ORDER BY "id"',
+        "WITH RECURSIVE s (depth) AS (SELECT 0 UNION ALL SELECT depth + 1 FROM s WHERE depth < 3) SELECT * FROM s",
+        "UPDATE tally SET n = n + 1",
+        "CREATE TABLE IF NOT EXISTS log (id integer REFERENCES exp (id))",
+        "CREATE INDEX names ON log (id)",
+    ],
+)
+def test_everyday_sql_runs_as_it_is_written(databases: Databases, text: str) -> None:
+    assert entry.statement(text, databases.here, has_parameters=True).sql == text
+
+
+def test_sqlites_own_placeholders_stay_whole(databases: Databases) -> None:
+    with as_default(databases.here):
+        assert sql("SELECT big * ?1 / ?1 FROM gauge WHERE id = 3", [2]) == [(-3,)]
+        assert sql("SELECT :n * big FROM gauge WHERE id = 3", {"n": 2}) == [(-6,)]
+
+
+def test_a_quoted_name_is_never_a_string(databases: Databases) -> None:
+    for way in WAYS.values():
+        theirs, ours = databases.answers(lambda way=way: way('code = "zoe"', []))
+        assert "does not exist" in str(theirs.error)
+        assert "no such column: zoe" in str(ours.error)
+
+
+def test_each_function_that_both_databases_have_is_marked(databases: Databases) -> None:
+    with as_default(databases.postgresql):
+        theirs = {name for (name,) in sql("SELECT proname FROM pg_proc")}
+    with as_default(databases.here):
+        ours = {name.lower() for (name,) in sql("SELECT name FROM pragma_function_list")}
+    typed = functions.STATISTICS | functions.ROUNDING | functions.PASSING_ON | functions.OF_FIRST
+    marked = typed.union(functions.RESULTS, functions.UNRELATED, functions.REFUSED)
+    assert theirs & ours - marked == {"random", "string_to_array"}  # the review has a rule, and the type is its own
+
+
+@pytest.mark.parametrize("zone", ["UTC", "Asia/Tokyo"])
+def test_the_clock_and_the_epoch_are_those_of_the_stored_times(databases: Databases, zone: str) -> None:
+    def ask() -> Any:
+        start = datetime.now(UTC) - timedelta(milliseconds=1)
+        with rolled_back():
+            Deal.objects.filter(id=2).update(sold=NOON)
+            epoch = sql("SELECT date_part('epoch', sold) FROM deal WHERE id = 2")
+            return ids("id = 1 AND CURRENT_TIMESTAMP BETWEEN %s AND %s", [start, start + timedelta(hours=1)]), epoch
+
+    with storing_in(databases, zone, use_tz=False):
+        assert databases.same(ask).value == [[[1]], [[NOON.timestamp()]]]
 
 
 def test_marked_sql_has_sqlites_meaning_and_a_string_is_no_mark(databases: Databases) -> None:
@@ -375,79 +403,10 @@ def test_an_old_migration_runs_on_empty_tables_and_names_the_step_for_rows(datab
         assert sql("SELECT cost FROM queries_row") == [(2,)]
 
 
-# ---- random statements
-
-VALUES: dict[str, list[Any]] = {
-    "code": ["secret", "Secret", "f", "émile"],
-    "note": ["a_b", "a"],
-    "price": [D("0.30"), D(10), 2.67, 0, "0.1", D("1.005")],
-    "n": [4, 0, D("3.5"), "4"],
-    "sold": [NOON, MIDNIGHT.date(), "2026-01-02", "2026-01-01T07:00:00-05:00", MIDNIGHT.replace(tzinfo=None)],
-    "day": [NOON, MIDNIGHT, NOON.date(), "2026-01-02"],
-    "clock": [time(12), "12:00", "00:00:00.000005"],
-    "span": [timedelta(hours=2), "02:00:00"],
-    "token": [KEY, str(KEY), KEY.hex],
-    "paid": [True, "t", "false"],
-}
-FORMS = [
-    *["{}"] * 12,
-    *("coalesce({0}, {0})", "({})", "CASE WHEN id > 1 THEN {} END", "(SELECT s.{} FROM deal s WHERE s.id = 2)"),
-    *("{} / 4", "{} * 3", "{0} + {0}", "{} - 1", "-{}", "abs({})", "round({})", "lower({})", "upper({})"),
-    *("trunc({}) / 8", "mod({}, 3) / 2", "coalesce({}, 1.0) / 3"),
-    *("(SELECT sum({}) FROM deal)", "(SELECT min({}) FROM deal)", "(SELECT max({0}) FROM (SELECT {0} FROM deal) t)"),
-]
-
-
-def random_statement(chance: random.Random) -> tuple[str, list[Any]]:
-    params: list[Any] = []
-
-    def value(column: str) -> str:
-        found = chance.choice(VALUES[column])
-        if isinstance(found, str | D) and chance.random() < 0.4:
-            return f"'{found}'" if isinstance(found, str) else str(found)
-        params.append(found)
-        return "%s"
-
-    def condition() -> str:
-        column = chance.choice(list(VALUES))
-        operand = chance.choice(FORMS).format(column)
-        shape = chance.choice(["=", "<", "<=", ">", "<>", "IN", "NOT BETWEEN", "LIKE", "IS DISTINCT FROM"])
-        if shape == "=" and chance.random() < 0.5:
-            form = chance.choice(["({}, id) >= ({}, 2)", "(1, {}) IN ((1, {}))", "CASE {} WHEN {} THEN true END"])
-            return form.format(operand, value(column))
-        if shape == "LIKE":
-            params.append(chance.choice(["s%", "%e%", "a_b", "%\\%", "%-%", "_mile", "%.__", "t%", "%+00", "%\\\\%"]))
-            return f"{chance.choice(['{}', 'CAST({} AS text)', 'code || {}']).format(operand)} LIKE %s"
-        right = {"IN": "({}, {})", "NOT BETWEEN": "{} AND {}"}.get(shape, "{}")
-        return f"{operand} {shape} {right.format(*(value(column) for _ in range(right.count('{}'))))}"
-
-    column = chance.choice(list(VALUES))
-    if chance.random() < 0.25:
-        new = value(column) if chance.random() < 0.7 else chance.choice(FORMS[:-3]).format(column)
-        return f"UPDATE deal SET {column} = {new} WHERE {condition()}", params
-    table = chance.choice(["deal", "deal", "shown"])
-    where = chance.choice([" AND ", " OR NOT "]).join(condition() for _ in range(chance.randint(1, 2)))
-    order = chance.choice(FORMS).format(column) + chance.choice(["", " DESC", " NULLS FIRST"])
-    return f"SELECT id FROM {table} WHERE {where} ORDER BY {order}, id", params
-
-
-def outcome(text: str, params: list[Any]) -> Any:
-    with rolled_back():
-        return sql(text, params) or list(Deal.objects.order_by("id").values_list())
-
-
 def test_a_random_statement_gets_the_same_answer_or_a_refusal(databases: Databases) -> None:
-    chance = random.Random(choose_seed())
-    counts: Counter[str] = Counter()
-    wrong: list[tuple[str, Any, Answer, Answer]] = []
-    for _ in range(400):
-        text, params = random_statement(chance)
-        theirs, ours = databases.answers(lambda text=text, params=params: outcome(text, params))
-        if theirs.error is None:  # SQLite has no static types, and may answer what PostgreSQL rejects
-            is_refused = isinstance(ours.error, NotSupportedError)
-            counts["refused" if is_refused else "answered"] += 1
-            wrong += [] if is_refused or ours == theirs else [(text, params, theirs, ours)]
-    assert not wrong, "\n".join(map(str, wrong[:12]))
+    first = choose_seed()
+    counts, faults = compared(databases, range(first, first + 1000))
+    assert not faults, "\n".join(faults[:12])
     assert counts["answered"] > 2 * counts["refused"] > 0
 
 

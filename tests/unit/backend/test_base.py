@@ -466,9 +466,9 @@ def test_the_query_log_shows_values_without_asking_the_database() -> None:
         True,
     ]
     with CaptureQueriesContext(connection) as queries, connection.cursor() as cursor:
-        cursor.execute("SELECT " + ", ".join(["quote(%s)"] * len(values)), values)
+        cursor.execute("SELECT /* sqlite */ " + ", ".join(["quote(%s)"] * len(values)), values)
         shown = ", ".join(f"quote({value})" for value in cursor.fetchone())
-    assert queries.captured_queries[0]["sql"] == f"SELECT {shown}"
+    assert queries.captured_queries[0]["sql"] == f"SELECT /* sqlite */ {shown}"
     assert len(queries) == 1
 
 

@@ -18,13 +18,12 @@ from . import calls, casts, formulas
 from .calls import is_the_projects, text_of
 from .containers import array_operand, container_text
 from .json import document
-from .now import now_sql
+from .now import CLOCKS, now_sql
 from .sql import argument, by_django, call, fill, ordinary
 from .types import UNKNOWN, type_of, type_of_field
 
 _JSONB_SET: Final = re.compile(r"\bjsonb_set(?=\s*\()", re.IGNORECASE)
 _UNREAD: Final = models.Value(None)
-_CLOCKS: Final = {"current_timestamp": "{0}", "current_date": "substr({0}, 1, 10)", "current_time": "substr({0}, 12)"}
 
 
 def translation(node: Any, compiler: Any) -> Sql | None:
@@ -142,8 +141,8 @@ def _clock(node: Any, compiler: Any) -> Sql | None:
     connection = compiler.connection
     if text == "now()" and not is_the_projects("now", connection):
         return ordinary(Now(), compiler)
-    if text in _CLOCKS and now_sql(connection.timezone_name) != now_sql("UTC"):
-        return fill(_CLOCKS[text], ordinary(Now(), compiler))
+    if text in CLOCKS and now_sql(connection.timezone_name) != now_sql("UTC"):
+        return fill(CLOCKS[text], ordinary(Now(), compiler))
     return None
 
 

@@ -21,6 +21,8 @@ from . import formulas, zones
 
 FRACTION: Final = "ifnull(nullif(substr(strftime('%f', 'now'), 3), '.000') || '000', '')"
 """The end of the time, spelled as Python does: with six digits after the point, or without a point."""
+CLOCKS: Final = {"current_timestamp": "{0}", "current_date": "substr({0}, 1, 10)", "current_time": "substr({0}, 12)"}
+"""The templates that give the value of each keyword for the present time."""
 
 _FIRST_YEAR = 2025
 _REGULAR_YEAR = 2088

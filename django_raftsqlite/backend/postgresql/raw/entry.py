@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Iterable, Mapping
 from datetime import date, time, timedelta
@@ -14,8 +15,9 @@ from django.apps import apps
 
 from ....core.sqlite.text import MAX_CACHED_LENGTH, QUERIES, cached_if_short, masked, traits
 from ...migrating.skipping import is_migrating
-from ...raw_refusal import is_marked, refused
-from .outline import at, outline
+from ...raw_refusal import is_marked
+from .outline import at, depends_on_order, descendants, outline
+from .parameters import Parameter, Peers
 from .review import Review
 from .scopes import Columns, kind_of
 from .tables import Definition, current_definition, local_definition, stored_columns, tables_of
@@ -30,65 +32,70 @@ _ONLY_SQLITES: Final = re.compile(
 _OF_REBUILD: Final = ('CREATE TABLE "new__', 'INSERT INTO "new__')
 """The beginnings of the steps with which Django, and a migration that the backend has printed, rebuild a table."""
 _CONVERTED: Final = (Decimal, date, time, timedelta, UUID)
-_NUMBER: Final = re.compile(r"-?[\d.]+([eE]\d+)?")
-_UNKNOWN: Final = (NO_USE,)
+_NUMBER: Final = re.compile(r"-?[\d.]+([eE][-+]?\d+)?")
 
 
 class Prepared(NamedTuple):
-    """The ``sql`` to run for a text, and what that does with its parameters; see :class:`~.review.Review`."""
+    """The ``sql`` to run for a text, and what that ``demands`` of its parameters; see :class:`~.review.Review`."""
 
     sql: str
-    uses: Mapping[int | str, list[Use]]
-    computed: Mapping[int | str, tuple[type, ...]]
+    demands: Mapping[int | str, Parameter]
+    peers: tuple[Peers, ...] = ()
     is_collated: bool = False
 
     def parameters(self, given: Any, connection: Any) -> Any:
         """Return the parameters as the ORM spells them. The driver reports those that are no sequence or mapping."""
-        if isinstance(given, Mapping):
-            return {name: self._value(name, value, connection) for name, value in given.items()}
+        found: Any
         if isinstance(given, list | tuple):
-            return [self._value(place, value, connection) for place, value in enumerate(given)]
-        return given
+            found = [self._value(place, value, connection) for place, value in enumerate(given)]
+        elif isinstance(given, Mapping):
+            found = {name: self._value(name, value, connection) for name, value in given.items()}
+        else:
+            return given
+        for each in self.peers:
+            values = given if isinstance(given, Mapping) else dict(enumerate(given))
+            each.check(map(values.get, each.keys), self.sql)
+        return found
 
     def _value(self, key: int | str, value: Any, connection: Any) -> Any:
-        if isinstance(value, self.computed.get(key, ())):
-            raise refused(self.sql, f"a parameter ({type(value).__name__}) that SQLite treats in another way there")
-        if key not in self.uses and not isinstance(value, _CONVERTED):
+        if (demand := self.demands.get(key)) is None:
+            return spelled(value, NO_USE, connection) if isinstance(value, _CONVERTED) else value
+        if type(value) is int:
+            if -demand.bound < value < demand.bound:
+                return value
+        elif type(value) in demand.passing and value == value:  # noqa: PLR0124 - false for NaN
             return value
-        first, *others = (spelled(value, use, connection) for use in self.uses.get(key, _UNKNOWN))
-        if any(each != first for each in others):
-            raise refused(self.sql, f"the parameter {key} for columns that spell its value in different ways")
-        return first
+        return demand.value(value, self.sql, connection)
 
 
 def as_it_is(sql: str) -> Prepared:
     """Return SQLite's SQL. Only its parameters get the ORM's spelling, by their types."""
-    return Prepared(sql, {}, {})
+    return Prepared(sql, {})
 
 
 def statement(sql: str, connection: Any, *, has_parameters: bool) -> Prepared:
     """Prepare a cursor's statement. Raise RefusedSql."""
     if not isinstance(sql, str) or is_sqlites(sql):  # the driver reports what is no text
         return as_it_is(sql)
-    migrates = is_migrating(connection)  # a migration's tables differ from today's models
-    if not (migrates or _needs_order_of_columns(sql)):
+    if not is_migrating(connection):  # a migration's tables differ from today's models
         return _prepared(sql, connection, (), has_parameters)
-    read = current_definition if migrates else local_definition
 
     @cache
     def find(table: str) -> Columns:
-        return stored_columns(connection, table, read(connection, table), _registry().columns)
+        return stored_columns(connection, table, current_definition(connection, table), _registry().columns)
 
-    review = Review(sql, find, {}, has_parameters=has_parameters, collates=bool(connection.collation))
+    zone = connection.timezone_name
+    review = Review(sql, find, {}, has_parameters=has_parameters, collates=bool(connection.collation), zone=zone)
     return _edited(sql, review, connection, has_parameters=has_parameters)
 
 
 def _needs_order_of_columns(sql: str) -> bool:
-    """Return whether a text inserts into a model's table without naming columns. Only the table knows their order."""
-    return _inserted_without_columns(sql) in _registry().tables
+    """Return whether a text counts a table's columns without naming them. Only the table knows their order."""
+    if "*" in sql and any(depends_on_order(each.parts) for each in descendants(outline(sql, has_parameters=False))):
+        return True
+    return bool(_inserted_without_columns(sql))
 
 
-@cached_if_short(2048)
 def _inserted_without_columns(sql: str) -> str:
     nodes = outline(sql, has_parameters=False).parts if traits(sql).dml else []
     start = next((place for place, node in enumerate(nodes) if node.word == "into"), len(nodes))
@@ -168,16 +175,18 @@ def _prepared(
         return found
     given = tables_of(models)
     definitions = {}
+    is_ordered = _needs_order_of_columns(sql)
 
     @cache
     def find(table: str) -> Columns:
-        if (columns := given.get(table) or registry.columns(table)) or is_stored:
+        if ((columns := given.get(table) or registry.columns(table)) and not is_ordered) or is_stored:
             return columns
         definitions[table] = local_definition(connection, table)
         return stored_columns(connection, table, definitions[table], registry.columns)
 
     collates = bool(connection.collation) and not is_stored
-    review = Review(sql, find, given, has_parameters=has_parameters, collates=collates, use=use)
+    zone = None if is_stored else connection.timezone_name
+    review = Review(sql, find, given, has_parameters=has_parameters, collates=collates, use=use, zone=zone)
     found = _edited(sql, review, connection, has_parameters=has_parameters)
     if len(sql) <= MAX_CACHED_LENGTH:
         registry.prepared[key] = found, definitions
@@ -193,11 +202,20 @@ def _edited(sql: str, review: Review, connection: Any, *, has_parameters: bool) 
         text = node.text.replace("%%", "%") if has_parameters else node.text
         value = text if node.kind == "string" else Decimal(text)
         if (stored := spelled(value, use, connection)) != value:
-            literal = "'" + stored.replace("'", "''") + "'" if isinstance(stored, str) else repr(stored + 0)
+            literal = _literal(stored)
             edits.append((node.start, node.end, literal.replace("%", "%%") if has_parameters else literal))
     parts = []
     position = 0
     for start, end, text in sorted(edits, key=lambda edit: edit[:2]):
         parts += [sql[position:start], text]
         position = end
-    return Prepared("".join(parts) + sql[position:], dict(review.uses), dict(review.computed), review.is_collated)
+    return Prepared("".join(parts) + sql[position:], review.parameters, tuple(review.peers), review.is_collated)
+
+
+def _literal(value: Any) -> str:
+    if isinstance(value, str):
+        return "'" + value.replace("'", "''") + "'"
+    if isinstance(value, bytes):
+        return f"x'{value.hex()}'"
+    number = repr(value + 0).replace("inf", "9e999")
+    return f"({number})" if math.copysign(1, value) < 0 else number  # it may follow a minus

@@ -11,7 +11,9 @@ from typing import Final
 from ....core.sqlite.text import Token, folded, located_tokens
 
 _PLACEHOLDER: Final = re.compile(r"%(?:%|s|\((\w+)\)s)")
-_SYMBOLS: Final = frozenset(("||", "<=", ">=", "<>", "!=", "==", "->", "->>"))
+_OWN_PLACEHOLDER: Final = re.compile(r"\?(\d+)|(?<![:@$\w])[:@$](\w+)(?![\w$])")
+_SYMBOLS: Final = frozenset(("||", "<=", ">=", "<>", "!=", "==", "->", "->>", "<<", ">>"))
+_EXPONENT: Final = re.compile(r"(?<=[\d.][eE])[-+]\d+")
 _COMPUTING: Final = frozenset(("+", "-", "*", "/", "%", "||", "->", "->>"))
 _RESERVED: Final = frozenset(
     """
@@ -30,7 +32,9 @@ class Node:
     """A part of a text, from ``start`` to ``end``.
 
     - A "keyword", "symbol", "number" or "string" has its ``text``, and a "parameter" its position or name as ``key``.
-    - A "name" has its last part as ``text``, in lower case, and the part before as ``qualifier``.
+    - A "blob" is a constant such as `x'1F'`.
+    - A "name" has its last part as ``text``, in lower case, and the part before as ``qualifier``. If it
+      ``is_implied``, the text has a `*` in its place.
     - A "group" has what stands between parentheses as ``parts``, and a "case" what stands between CASE and END.
     - A "call" has the function as ``text``, and the groups of its arguments, filter and window as ``parts``.
     - A "signed" operand has the operand after its sign as its only part.
@@ -44,6 +48,7 @@ class Node:
     parts: list[Node] = field(default_factory=list)
     qualifier: str = ""
     key: int | str = ""
+    is_implied: bool = False
 
     @property
     def word(self) -> str:
@@ -80,6 +85,11 @@ def at(nodes: list[Node], place: int) -> Node:
     return nodes[place] if 0 <= place < len(nodes) else NOTHING
 
 
+def span(first: Node, last: Node) -> Node:
+    """Return a node that reaches from the start of one to the end of another."""
+    return Node("group", "", first.start, last.end)
+
+
 def items(nodes: list[Node], *endings: str) -> list[list[Node]]:
     """Divide nodes at their commas, up to the first of some words."""
     found: list[list[Node]] = [[]]
@@ -100,6 +110,42 @@ def selected(nodes: list[Node]) -> list[list[Node]]:
     return items(nodes[start:], "from", "where", "order", "limit", "on", "returning", ";", *COMPOUNDS)
 
 
+def is_star(column: list[Node]) -> bool:
+    """Return whether a result column is `*` or `table.*`."""
+    return len(column) == 1 and column[0].text == "*" and column[0].kind != "string"
+
+
+def depends_on_order(nodes: list[Node]) -> bool:
+    """Return whether a position, a list of names or another row counts the columns of a `*` among some nodes."""
+    if any(node.kind == "call" and _has_star(body_of(nodes, place).parts) for place, node in enumerate(nodes)):
+        return True
+    if not _has_star(nodes):
+        return False
+    words = [each.word for each in nodes]
+    rows = [place for place, word in enumerate(words) if word in {"select", "values"}]
+    terms = items(nodes[words.index("order") + 2 :], "limit") if "order" in words else []
+    has_position = any(term[0].kind == "number" for term in terms)
+    return has_position or "into" in words or not all(any(map(is_star, selected(nodes[each:]))) for each in rows)
+
+
+def _has_star(nodes: list[Node]) -> bool:
+    starts = (place for place, node in enumerate(nodes) if node.word == "select")
+    return any(is_star(each) for start in starts for each in selected(nodes[start:]))
+
+
+def body_of(nodes: list[Node], place: int) -> Node:
+    """Return the query of the CTE whose name is at a place, or :data:`NOTHING`."""
+    if at(nodes, place + 1).word != "as":
+        return NOTHING
+    body = next((each for each in nodes[place + 2 : place + 5] if each.word not in {"not", "materialized"}), NOTHING)
+    return body if is_query(body) else NOTHING
+
+
+def is_query(node: Node) -> bool:
+    """Return whether an operand is a subquery."""
+    return node.kind == "group" and at(node.parts, 0).word in {"select", "with", "values"}
+
+
 def descendants(node: Node) -> Iterator[Node]:
     """Yield a node and all within it."""
     yield node
@@ -116,8 +162,17 @@ def _words(sql: str, has_parameters: bool) -> Iterator[Node]:
             continue
         found = placeholders.get(start)
         end = found.end() if found else start + len(token.text)
-        if token.text == "?" or (found and found[0] != "%%"):
+        if token.text in {"?", ":", "@", "$"} and (own := _OWN_PLACEHOLDER.match(sql, start)):
+            end = own.end()
+            yield Node("parameter", "", start, end, key=own[2] or int(own[1]) - 1)
+        elif token.text == "?" or (found and found[0] != "%%"):
             yield Node("parameter", "", start, end, key=(found and found[1]) or next(positions))
+        elif token.text[0].isdigit() and (exponent := _EXPONENT.match(sql, end)):
+            end = exponent.end()
+            yield Node("number", sql[start:end], start, end)
+        elif token.text in {"x", "X"} and sql.startswith("'", end):
+            end = sql.find("'", end + 1) + 1 or len(sql)
+            yield Node("blob", "", start, end)
         else:
             yield _word(token, start, end)
 

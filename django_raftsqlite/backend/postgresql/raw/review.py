@@ -3,19 +3,25 @@
 from __future__ import annotations
 
 import re
-from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from itertools import pairwise
 from typing import Any, Final
 from uuid import UUID
 
+from ....core.sqlite.text import quoted
 from ...functions.collation import EN_US
 from ...raw_refusal import refused
+from ..expressions.now import CLOCKS, now_sql
 from ..expressions.types import column_field
-from .outline import COMPOUNDS, NOTHING, Node, at, items, outline, selected
-from .scopes import WHOLE, Columns, Operand, Scope, Tables, cast_target, has_outer_join, is_query, kind_of
+from . import functions, numbers
+from .functions import DATE, FLOAT, FRACTION, INTEGER, WHOLE
+from .numbers import DIVISOR, is_float
+from .outline import COMPOUNDS, NOTHING, Node, at, descendants, is_query, items, outline, span
+from .parameters import Parameter, Peers
+from .reading import check_reading
+from .scopes import BITWISE, Columns, Operand, Scope, Tables, cast_target, has_outer_join, kind_of
 from .values import NO_USE, Use, stored_by
 
 _STORED_OTHERWISE: Final = {
@@ -27,6 +33,7 @@ _STORED_OTHERWISE: Final = {
     "uuid": "a UUID, which has no hyphens here",
     "boolean": "a boolean, which is a number here",
     "duration": "a duration, which is a number here",
+    "binary": "bytes, which SQLite takes for a text",
     "float": "a float, which SQLite rounds and prints in another way",
 }
 _NO_ARITHMETIC: Final = frozenset(("numeric", "date", "datetime", "time", "json", "array", "inet"))
@@ -37,9 +44,10 @@ _REFUSED_ARGUMENTS: Final = {
     **dict.fromkeys(("concat", "concat_ws", "format"), _NO_TEXT),
     **dict.fromkeys(("min", "max"), _NO_ORDER),
 }
+_INTEGERS: Final = ("int", "integer", "bigint", "smallint")
 _CASTS: Final = {
     **dict.fromkeys(("text", "varchar"), _NO_TEXT),
-    **dict.fromkeys(("int", "integer", "bigint", "smallint"), _NO_ARITHMETIC | {"float"}),
+    **dict.fromkeys(_INTEGERS, _NO_ARITHMETIC),
     **dict.fromkeys(("real", "float", "double"), _NO_ARITHMETIC - {"numeric"}),
     "blob": frozenset(),
 }
@@ -51,15 +59,18 @@ _PARSED: Final = {
 }
 """The types for which SQLite takes any text, each with its name for `pg1_parse`."""
 _CONVERTED: Final = frozenset(
-    (("float", "numeric"), ("float", "integer"), ("numeric", "integer"), ("date", "datetime"), ("datetime", "date"))
-) | {("datetime", "time")}
+    (("numeric", "integer"), ("date", "datetime"), ("datetime", "date"), ("datetime", "time"))
+)
 _NUMBERS: Final = frozenset(("integer", "float", "numeric"))
+_OPERANDS: Final = {"||": _NO_TEXT, "%": _NO_ARITHMETIC | {"float", "duration"}, "/": _NO_ARITHMETIC | {"duration"}}
+"""The operators that refuse other kinds than those without arithmetic."""
 _CLASSES: Final[dict[str, tuple[type, ...]]] = {
     "numeric": (Decimal, date, time),
     "uuid": (UUID,),
     "boolean": (bool,),
     "duration": (timedelta,),
     "float": (float,),
+    "binary": (bytes, bytearray, memoryview),
 }
 """The classes that a parameter may not have where a kind is refused."""
 _EQUALITIES: Final = frozenset(("=", "==", "<>", "!=", "is", "in"))
@@ -70,10 +81,8 @@ _BEFORE_NAMES: Final = frozenset(
 )
 _CONSTANT: Final = frozenset(("parameter", "string", "number"))
 _DATE_BESIDE_DATETIME: Final = "a comparison of a date with a datetime, which are texts here"
-_MATHEMATICS: Final = frozenset(("round", "trunc", "floor", "ceil", "ceiling", "sign", "mod", "power", "pow"))
+_RANDOM: Final = "random(), which is a 64-bit integer here"
 _FRAMES: Final = frozenset(("rows", "range", "groups"))
-_DIVISOR: Final = "nullif(ifnull(nullif(ifnull({}, ''), 0), pg1_float(1, '/', 0)), '')"
-"""A divisor that raises DataError if it is zero. It stands only once, since it may have parameters."""
 _OURS: Final = re.compile(r"(?i)\b(?:pg\d_\w+|django_\w+|julianday|strftime|iif)\(")
 """The functions by which a text shows that it may include the ORM's SQL."""
 
@@ -82,8 +91,8 @@ class Review:
     """What one text needs. The constructor raises RefusedSql.
 
     - ``edits`` has the texts that replace spans of the SQL.
-    - ``uses`` has what becomes of each parameter, and ``literals`` the same for constants.
-    - ``computed`` has the parameters that the SQL computes with, each with the classes that it may not have.
+    - ``parameters`` has what becomes of each parameter, and ``literals`` the same for constants.
+    - ``peers`` has the parameters that are compared with no column.
     - ``is_collated`` says that the whole text is one operand, which the ORM sorts as in English.
     """
 
@@ -96,6 +105,7 @@ class Review:
         has_parameters: bool,
         collates: bool,
         use: Use = NO_USE,
+        zone: str | None = None,
     ) -> None:
         """Review a text.
 
@@ -103,46 +113,66 @@ class Review:
         - ``has_parameters`` says that it is in one of Django's styles.
         - ``collates`` says that the ORM sorts text as in English.
         - ``use`` is what the query around it does with its value.
+        - ``zone`` is that of the stored times, or None to leave SQLite's clock as it is.
         """
         self.edits: list[tuple[int, int, str]] = []
-        self.uses: dict[int | str, list[Use]] = defaultdict(list)
         self.literals: dict[Node, Use] = {}
-        self.computed: dict[int | str, tuple[type, ...]] = defaultdict(tuple)
+        self.peers: list[Peers] = []
         self._sql = sql
+        self._zone = zone
+        self._percent = "%%" if has_parameters else "%"
         self._has_compiled_parts = bool(_OURS.search(sql))
         whole = outline(sql, has_parameters=has_parameters)
+        check_reading(sql, whole)
+        self.parameters = {each.key: Parameter() for each in descendants(whole) if each.kind == "parameter"}
         self._verb = at(whole.parts, 0).text
         self._defines = self._verb in {"create", "alter"}
+        self._is_query = not self._defines or "view" in {each.text for each in whole.parts[:4]}
         # As the ORM's, the constraints and indexes of raw SQL keep the order of code points.
-        self._collates = collates and not (self._defines and "view" not in {each.text for each in whole.parts[:4]})
+        self._collates = collates and self._is_query
         self._has_outer_join = has_outer_join(whole)
         self._stored: list[tuple[Node, str]] = []
+        self._chains: list[Operand] = []
+        self._among_floats: set[Node] = set()
+        self._blobs = {each for each in descendants(whole) if each.kind == "blob" and not self._defines}
         scope = Scope(whole, tables, None, given)
         self._visit(whole, scope)
         if use.field is not None and len(whole.parts) == 1:
             self._within_query(whole.parts[0], scope, use)
-        for node, template in self._stored:
-            self._surround(node, template)
+        self._finish()
         self.is_collated = len(whole.parts) == 1 and self._is_collated(whole.parts[0], scope)
 
     def _visit(self, parent: Node, scope: Scope) -> None:
         nodes = parent.parts
-        self._compounds(nodes, scope)
-        self._joins(nodes)
+        for column in zip(*scope.results(nodes), strict=False) if _is_compound(nodes) else ():
+            self._compare_values(list(column))
         assignments = self._assignments(nodes, scope)
-        for node in nodes:
+        for before, node in pairwise([NOTHING, *nodes]):
             if node.parts and not self._is_compiled(node):
                 self._visit(node, scope.inner[node])
-                self._operand(node, scope)
+                if not _names_table(node, before, scope):
+                    self._operand(node, scope)
         for place, node in enumerate(nodes):
             if node.kind == "name":
                 self._name(node, at(nodes, place - 1), scope)
             elif node.word == "like":
-                self._like(nodes[place : place + 4])
+                self._like(nodes, place)
             elif node.word == "by":
                 self._terms(nodes, place, scope)
+            elif node.word in BITWISE:
+                self._bits(nodes, place, scope)
             elif node.word in _EQUALITIES | _ORDERS and node not in assignments:
                 self._comparison(nodes, place, scope)
+
+    def _finish(self) -> None:
+        """Apply the rules that depend on what the whole text does with an operand."""
+        for chain, scope in self._chains:
+            if chain not in self._among_floats and numbers.is_exact(chain, scope):
+                self._exact(chain, scope)
+        for node, template in self._stored:
+            self._surround(node, template)
+        if self._blobs:
+            raise refused(self._sql, "a constant such as x'1F', which is bytes here and bits on PostgreSQL")
 
     def _operand(self, node: Node, scope: Scope) -> None:
         if node.kind == "chain":
@@ -151,6 +181,7 @@ class Review:
             self._call(node, scope.inner[node])
             self._arguments(node, scope.inner[node])
             self._typed_call(node, scope.inner[node])
+            self._mathematics(node, scope.inner[node])
         elif node.kind == "case" and at(node.parts, 0).is_operand:
             tested = [node.parts[0], *(each for before, each in pairwise(node.parts) if before.word == "when")]
             self._compare_values([(each, scope.inner[node]) for each in tested])
@@ -167,53 +198,88 @@ class Review:
         """Refuse an operation on an operand of some kinds. A parameter's kind is known only later."""
         for kind in sorted(scope.kinds(node) & kinds):
             raise refused(self._sql, f"{operation} on {_STORED_OTHERWISE[kind]}")
-        for each in scope.leaves(node):
-            if each.kind == "parameter":
-                self.computed[each.key] += tuple(found for kind in kinds for found in _CLASSES.get(kind, ()))
+        self._refuse_classes(scope.leaves(node), *(found for kind in kinds for found in _CLASSES.get(kind, ())))
 
-    def _compounds(self, nodes: list[Node], scope: Scope) -> None:
-        words = [each.word for each in nodes if each.word in COMPOUNDS]
-        if any(before != word == "intersect" for before, word in pairwise(words)):
-            raise refused(self._sql, "INTERSECT after UNION or EXCEPT, which SQLite computes from left to right")
-        for column in zip(*scope.results(nodes), strict=False) if words else ():
-            self._compare_values(list(column))
+    def _refuse_classes(self, nodes: Iterable[Node], *classes: type) -> None:
+        for each in self._parameters_among(nodes):
+            each.refused += classes
 
-    def _joins(self, nodes: list[Node]) -> None:
-        is_listing = has_comma = False
-        for node, after in pairwise(nodes):
-            if node.word in {"select", "from"}:
-                is_listing = node.word == "from"
-                has_comma = False
-            has_comma |= is_listing and node.word == ","
-            if has_comma and node.word in {"right", "full"} and after.word in {"outer", "join"}:
-                raise refused(self._sql, "a RIGHT or FULL JOIN after a comma, which SQLite joins first")
+    def _parameters_among(self, nodes: Iterable[Node]) -> list[Parameter]:
+        return [self.parameters[each.key] for each in nodes if each.kind == "parameter"]
 
     # ---- operators and functions
 
     def _chain(self, chain: Node, scope: Scope) -> None:
+        if any(map(_is_random, chain.parts)):
+            raise refused(self._sql, _RANDOM)
         for place in range(1, len(chain.parts), 2):
             left, operator, right = chain.parts[place - 1 : place + 2]
             if operator.word == "->>" and not (right.kind == "string" and right.text.startswith("$")):
                 raise refused(self._sql, "->>, which gives no text here for a number or a boolean")
-            if left.kind == "call" and left.text == "random":
-                raise refused(self._sql, "random(), which is a 64-bit integer here")
-            kinds = {"||": _NO_TEXT, "%": _NO_ARITHMETIC | {"float"}}.get(operator.word, _NO_ARITHMETIC)
             for operand in () if operator.word.startswith("->") else (left, right):
-                self._refuse(operand, scope, kinds, operator.word)
-            if operator.word in {"/", "%"} and not (right.kind == "number" and right.text.strip("-0.")):
-                self._surround(right, _DIVISOR)
+                kinds = _OPERANDS.get(operator.word, _NO_ARITHMETIC)
+                is_whole = operator.word == "%" and numbers.is_rounded(operand)
+                self._refuse(operand, scope, kinds - {"float"} if is_whole else kinds, operator.word)
+            if operator.word == "%" and "text" in scope.kinds(left):
+                raise refused(self._sql, "% on a text, which SQLite takes for a number")
+            if operator.word in {"/", "%"}:
+                self._divisor(right)
             elif operator.word in {"+", "-"} and scope.kinds(chain) == {"duration"}:
                 self._compare_values([(left, scope), (right, scope)])
         self._whole_chain(chain, scope)
+
+    def _divisor(self, node: Node) -> None:
+        if not (node.kind == "number" and node.text.strip("-0.")):
+            self._surround(node, DIVISOR)
 
     def _whole_chain(self, chain: Node, scope: Scope) -> None:
         operators = {each.word for each in chain.parts[1::2]}
         if "||" in operators and operators - {"||", "->", "->>"}:
             raise refused(self._sql, "|| beside arithmetic without parentheses, where SQLite joins the texts first")
-        if "/" in operators and _drops_rest(chain, scope):
+        if "/" in operators and numbers.drops_rest(chain, scope):
             raise refused(self._sql, "a division whose rest SQLite drops, as of floor() or a sum of big integers")
-        if _has_inexact_constant(chain, scope):
-            raise refused(self._sql, "a computation with an integer and a fraction, which SQLite takes for a float")
+        if "*" in operators and scope.kinds(chain) >= {"duration", "float"}:
+            raise refused(self._sql, "a fraction of a duration, which SQLite does not round to microseconds")
+        self._chains.append((chain, scope))
+        if any(map(is_float, scope.fields(chain))):
+            self._as_float(chain, scope)
+        # What is stored has a check of its own, which finds an overflow that no later step undoes.
+        is_stored = len(chain.parts) == 3 and any(node is chain for node, _ in self._stored)
+        steps = [] if is_stored else numbers.overflowing(chain, scope)
+        for each in steps:
+            self._surround(each, numbers.INTEGER_RESULT)
+        if operators & {"+", "-", "*"} and not (is_stored or steps):
+            for parameter in self._parameters_among(scope.terms(chain)):
+                parameter.is_unchecked = True
+
+    def _as_float(self, node: Node, scope: Scope) -> None:
+        """Note that PostgreSQL makes a float of an operand's value, so that its last digits do not count."""
+        self._among_floats.add(node)
+        for each in scope.passed_on(node):
+            self._as_float(*each)
+
+    def _exact(self, chain: Node, scope: Scope) -> None:
+        operands = [each.parts[0] if each.kind == "signed" else each for each in chain.parts[::2]]
+        leaves = [leaf for each in operands for leaf in scope.leaves(each)]
+        if any(each.kind == "number" and numbers.has_no_float(each.text) for each in leaves):
+            raise refused(self._sql, "a computation with a fraction such as 0.1, which SQLite takes for a float")
+        for parameter in self._parameters_among(leaves):
+            parameter.is_exact = True
+
+    def _bits(self, nodes: list[Node], place: int, scope: Scope) -> None:
+        left, operator, right = (at(nodes, place + step) for step in (-1, 0, 1))
+        for each in (left, right):
+            self._refuse(each, scope, _NO_ARITHMETIC, operator.word)
+        is_short = right.kind == "number" and right.text.isdigit() and int(right.text) < 32
+        if operator.word not in {"<<", ">>"} or (operator.word == ">>" and is_short) or not left.is_operand:
+            return
+        bits = numbers.bits_of(left, scope)
+        if bits is None or at(nodes, place - 2).word in BITWISE or not right.is_operand:
+            raise refused(
+                self._sql, f"{operator.word} after no column or constant, which PostgreSQL may cut to 32 bits"
+            )
+        self.edits.append((operator.start, operator.end, f", '{operator.word}',"))
+        self._surround(span(left, right), f"pg1_integer({{}}, {bits})")
 
     def _call(self, call: Node, scope: Scope) -> None:
         arguments = scope.arguments(call)
@@ -221,14 +287,21 @@ class Review:
             # SQLite adds with a compensation, so the error stays far below the last place.
             self._surround(call, f"round({{}}, {places})")
             return
-        if call.text in {"lower", "upper"} and re.match(r"(?i)(low|upp)er", self._sql[call.start : call.end]):
-            self.edits.append((call.start, call.start + len(call.text), f"pg1_{call.text}"))
+        if call.text in functions.REFUSED:
+            raise refused(self._sql, f"{call.text}(), {functions.REFUSED[call.text]}")
+        if call.text in functions.RENAMED:
+            self._rename(call, functions.RENAMED[call.text])
         elif call.text == "cast" and arguments:
             self._cast(call, arguments[0][1])
-        elif call.text in {"min", "max"} and any(self._is_collated(*each) for each in arguments):
-            raise refused(self._sql, f"{call.text}() of a text, which SQLite compares by code points")
+        elif call.text in {"min", "max"}:
+            if any(self._is_collated(*each) for each in arguments):
+                raise refused(self._sql, f"{call.text}() of a text, which SQLite compares by code points")
+            self._compare_constants(arguments, is_sorted=True)
         for argument, inner in arguments if call.text in _REFUSED_ARGUMENTS else ():
             self._refuse(argument, inner, _REFUSED_ARGUMENTS[call.text], f"{call.text}()")
+
+    def _rename(self, call: Node, name: str) -> None:
+        self.edits.append((call.start, call.parts[0].start, name))
 
     def _arguments(self, call: Node, scope: Scope) -> None:
         """Refuse the calls whose arguments mean something else to SQLite."""
@@ -236,22 +309,68 @@ class Review:
         is_negative = any(each.kind == "number" and each.text.startswith("-") for each, _ in arguments[1:])
         if call.text in {"round", "substr", "substring"} and is_negative:
             raise refused(self._sql, f"{call.text}() with a negative argument, which means something else here")
-        if call.text == "round" and len(arguments) == 1 and any(map(_is_float_column, scope.fields(call.parts[0]))):
-            raise refused(self._sql, "round() of a float, whose halves PostgreSQL rounds to the even number")
         if call.text == "format" and arguments and re.search(r"%[-\d$]*[IL$]", arguments[0][0].text):
             raise refused(self._sql, "format() with a position, %I or %L, which SQLite lacks")
 
     def _typed_call(self, call: Node, scope: Scope) -> None:
         """Give the calls PostgreSQL's results whose first argument is of one known kind."""
         first, *others = scope.arguments(call) or [(NOTHING, scope)]
-        if call.text == "mod" and others and scope.kinds(call.parts[0]) == first[1].kinds(first[0]) == {"integer"}:
-            self._surround(others[0][0], _DIVISOR)
-            self._surround(call, "CAST({} AS INTEGER)")
+        if call.text == "nullif":
+            self._compare_values([first, *others])
+        elif call.text == "date" and not others:
+            self._date(*first)
+        elif call.text == "date_part" and first[0].text.lower() == "epoch" and self._zone not in {None, "UTC"}:
+            for each in (each for each, inner in others if inner.kinds(each) == {"datetime"}):
+                self._surround(each, f"pg1_rezone({{}}, '{self._zone}', 'UTC')")
         is_computed = any(each.kind != "number" for each, _ in others)
         if call.text in {"substr", "substring"} and is_computed and first[1].kinds(first[0]) == {"text"}:
-            self.edits.append((call.start, call.parts[0].start, "pg1_substr"))
+            self._rename(call, "pg1_substr")
             for each, inner in others if call.text == "substr" else ():
                 self._use(each, inner, Use(WHOLE))
+
+    def _date(self, argument: Node, scope: Scope) -> None:
+        if (argument.kind, argument.text) == ("string", "now"):
+            if self._zone not in {None, "UTC"}:
+                raise refused(self._sql, "date('now'), which is the date in UTC here")
+        elif scope.kinds(argument) == {"text"} and not self._defines:
+            self._surround(argument, "pg1_parse('date', {})")
+        else:
+            self._use(argument, scope, Use(DATE))
+
+    def _mathematics(self, call: Node, scope: Scope) -> None:
+        """Give a function of numbers PostgreSQL's results, and its errors where SQLite would give NULL."""
+        arguments = [span(each[0], each[-1]) for each in items(call.parts[0].parts)]
+        if call.text == "round" and scope.arguments(call):
+            self._round(call, *scope.arguments(call)[0], has_places=len(arguments) > 1)
+        elif call.text == "mod" and len(arguments) == 2:
+            self._remainder(call, scope)
+        elif call.text in functions.OF_FLOATS:
+            for each, inner in scope.arguments(call):
+                self._as_float(each, inner)
+                self._use(each, inner, Use(FLOAT))
+            for each in arguments if call.text in functions.DOMAINS else ():
+                self._surround(each, numbers.within(*functions.DOMAINS[call.text]))
+
+    def _round(self, call: Node, number: Node, scope: Scope, *, has_places: bool) -> None:
+        is_of_float = any(map(is_float, scope.fields(number)))
+        if is_of_float and not has_places:  # PostgreSQL rounds a half to the even number
+            self._rename(call, "")
+            self._surround(call, "CAST(pg1_integer({}, 64) AS REAL)")
+        elif has_places and not is_of_float:  # SQLite would round the float that is just below 2.675
+            self._rename(call, "pg1_decimal_round")
+            self._surround(call, "pg1_float({})")
+
+    def _remainder(self, call: Node, scope: Scope) -> None:
+        """Write `%` for mod() of integers, which SQLite would compute in floats."""
+        group = call.parts[0]
+        dividend, divisor = items(group.parts)
+        self._surround(span(divisor[0], divisor[-1]), DIVISOR)
+        if scope.kinds(call) <= {"integer"} and (scope.kinds(call) or scope.terms(call)):
+            self._refuse_classes(scope.terms(call), float)
+            self._rename(call, "")
+            self._surround(span(dividend[0], dividend[-1]), "({})")
+            comma = group.parts[len(dividend)]
+            self.edits.append((comma.start, comma.end, f" {self._percent} "))
 
     def _cast(self, call: Node, scope: Scope) -> None:
         nodes = call.parts[0].parts
@@ -264,6 +383,9 @@ class Review:
             raise refused(self._sql, f"a cast to {self._sql[target.start : target.end]}, a type that SQLite lacks")
         if at(nodes, 1).word == "as":
             self._refuse(nodes[0], scope, _CASTS[target.text], f"a cast to {target.text}")
+            if target.text in _INTEGERS:
+                self._refuse_classes(scope.terms(nodes[0]), float)
+                self._surround(nodes[0], numbers.rounding(nodes[0], scope))
             if target.text in _PARSED and (nodes[0].kind == "string" or scope.kinds(nodes[0]) == {"text"}):
                 self._surround(nodes[0], f"pg1_parse('{_PARSED[target.text]}', {{}})")
 
@@ -274,10 +396,26 @@ class Review:
         is_checked = self._verb == "create" and bool(scope.everywhere)  # `migrate` says how to mend a model's table
         if is_type and not is_checked and re.fullmatch(r"(big|small)?serial[248]?", node.text):
             raise refused(self._sql, f"the type {node.text}, which gives no numbers here")
+        if node.qualifier or before.is_operand or before.word == "as":
+            return
+        if self._sql[node.start] == '"':
+            self._quoted(node, scope)
+        elif node.text in CLOCKS and self._zone and (self._is_query or self._zone != "UTC"):
+            now = CLOCKS[node.text].format(now_sql(self._zone)).replace("%", self._percent)
+            self.edits.append((node.start, node.end, f"({now})"))
 
-    def _like(self, nodes: list[Node]) -> None:
+    def _quoted(self, node: Node, scope: Scope) -> None:
+        """Write an unknown name in the quotes that SQLite never takes for those of a string."""
+        is_known = scope.is_source(node) or any(scope.meanings(node)) or node.text in scope.aliases
+        if self._is_query and self._zone and not is_known:
+            name = self._sql[node.start + 1 : node.end - 1].replace('""', '"').replace("`", "``")
+            self.edits.append((node.start, node.end, f"`{name}`"))
+
+    def _like(self, nodes: list[Node], place: int) -> None:
         """Write the ORM's SQL for LIKE, which respects case and takes a backslash for an escape."""
-        like, pattern, after, escape = (at(nodes, place) for place in range(4))
+        like, pattern, after, escape = (at(nodes, place + step) for step in range(4))
+        if pattern.kind == "group" and len(items(pattern.parts, "from")) > 1:
+            raise refused(self._sql, f"like(), {functions.REFUSED['like']}")
         if not pattern.is_operand:
             return
         if after.word == "escape":
@@ -288,6 +426,8 @@ class Review:
         self._surround(pattern, "pg1_glob({})")
 
     def _surround(self, node: Node, template: str) -> None:
+        if template == "{}":
+            return
         before, _, after = template.partition("{}")
         self.edits.insert(0, (node.start, node.start, f" {before}"))  # the edits within the node were made first
         self.edits.append((node.end, node.end, after))
@@ -297,23 +437,65 @@ class Review:
     def _comparison(self, nodes: list[Node], place: int, scope: Scope) -> None:
         operands = _compared(nodes, place)
         for column in _by_column(operands, scope, is_list=nodes[place].word == "in"):
-            self._compare_values(column)
+            self._compare_values(column, is_sorted=nodes[place].word in _ORDERS, has_affinity=True)
+            self._compare_json(column)
         if nodes[place].word in _ORDERS:
             self._compare_in_order(operands, scope)
 
-    def _compare_values(self, operands: list[Operand]) -> None:
-        """Give the constants and parameters among some operands the spelling of the others."""
-        fields = [field for each, scope in operands for field in _compared_fields(each, scope)]
+    def _compare_values(
+        self, operands: list[Operand], *, is_sorted: bool = False, has_affinity: bool = False
+    ) -> None:
+        """Give the constants and parameters among some operands the spelling of the others.
+
+        ``has_affinity`` says that SQLite converts them for a column that is the first operand.
+        """
+        fields = [field for each, scope in operands for field in scope.fields(each) if field is not FRACTION]
         kinds = set(map(kind_of, fields))
         if kinds >= {"date", "datetime"}:
             raise refused(self._sql, _DATE_BESIDE_DATETIME)
-        if any(each.kind == "call" and each.text == "random" for each, _ in operands):
-            raise refused(self._sql, "random(), which is a 64-bit integer here")
-        if "numeric" not in kinds and kinds <= _NUMBERS and any(_is_column(*each) for each in operands):
-            return  # it converts a text by itself
-        if len(kinds) == 1 or (kinds and kinds <= _NUMBERS):
+        if any(_is_random(each) for each, _ in operands):
+            raise refused(self._sql, _RANDOM)
+        if not fields:
+            self._compare_constants(operands, is_sorted=is_sorted)
+        elif len(kinds) == 1 or kinds <= _NUMBERS:
+            field = next(filter(is_float, fields), fields[0])
+            is_converted = has_affinity and kinds == {"integer"} and operands[0][1].is_column(operands[0][0])
             for each, scope in operands:
-                self._use(each, scope, Use(fields[0]))
+                self._use(each, scope, Use(field, is_converted=is_converted))
+
+    def _compare_constants(self, operands: list[Operand], *, is_sorted: bool) -> None:
+        """Review a comparison in which no column may tell the type."""
+        if any(field is not FRACTION for each, scope in operands for field in scope.fields(each)):
+            return
+        terms = [scope.terms(each) for each, scope in operands if each.is_operand]
+        if not all(terms):
+            self._blobs.difference_update(*terms)
+            return  # a project's function or an untyped column
+        has_number = any(each.kind == "number" for found in terms for each in found)
+        for each, scope in operands if has_number else ():
+            self._use(each, scope, Use(INTEGER))
+        leaves = [leaf for each, scope in operands for leaf in scope.leaves(each)]
+        self._add_peers(leaves, is_sorted=is_sorted, has_number=has_number)
+
+    def _add_peers(self, leaves: list[Node], *, is_sorted: bool, has_number: bool) -> None:
+        constants = [Decimal(each.text) for each in leaves if _is_long(each)]
+        texts = [each.text for each in leaves if each.kind == "string" and not has_number]
+        keys = tuple(each.key for each in leaves if each.kind == "parameter")
+        peers = Peers(keys, (*constants, *texts), is_sorted and self._collates, has_number)
+        peers.check((), self._sql)
+        if keys and len(leaves) > 1:
+            self.peers.append(peers)
+
+    def _compare_json(self, operands: list[Operand]) -> None:
+        """Compare JSON by its value, for which 1.0 is 1. A constant without a digit has only one text."""
+        if not any("json" in scope.kinds(each) for each, scope in operands) or self._defines:
+            return
+        members = [found for each, scope in operands for found, _ in _members(each, scope) if found.is_operand]
+        if len(members) > 1 and not all(
+            each.kind == "string" and not re.search(r"\d", each.text) for each in members[1:]
+        ):
+            for each in members:
+                self._surround(each, "pg1_json_value({})")
 
     def _compare_in_order(self, operands: list[Node], scope: Scope) -> None:
         for each in operands:
@@ -341,7 +523,7 @@ class Review:
         has_distance = at(nodes, end).text == "range" and any(each.kind in _CONSTANT for each in nodes[end:])
         for term in terms:
             if term[0].kind == "parameter" and at(term, 1).word not in _EQUALITIES | _ORDERS:
-                self.computed[term[0].key] += (int,)  # PostgreSQL takes it for a column's position
+                self._refuse_classes(term[:1], int)  # PostgreSQL takes it for a column's position
             if has_distance and at(nodes, place - 1).word == "order":
                 self._refuse(term[0], scope, _NO_ARITHMETIC, "a frame's distance")
         if at(nodes, place - 1).word == "order":
@@ -350,29 +532,39 @@ class Review:
     def _order(self, nodes: list[Node], terms: list[list[Node]], scope: Scope) -> None:
         for term in terms:
             words = {each.word for each in term}
-            source = _sorted_column(term[0], nodes)
+            sorted_by = _sorted_columns(term[0], nodes, scope)
+            source = sorted_by[0][0]
             is_operand = not at(term, 1).word or at(term, 1).word in {"asc", "desc", "nulls"}
             if is_operand and not self._is_compiled(term[0]):
-                self._sort(term[0], source, scope, is_compound=any(each.word in COMPOUNDS for each in nodes))
+                self._sort(term[0], sorted_by, is_compound=_is_compound(nodes))
             if "nulls" not in words and not (is_operand and self._is_required(source, scope)):
                 self.edits.append((term[-1].end, term[-1].end, " NULLS FIRST" if "desc" in words else " NULLS LAST"))
 
-    def _sort(self, term: Node, source: Node, scope: Scope, *, is_compound: bool) -> None:
-        self._refuse(source, scope, _NO_ORDER, "an order")
-        if not self._is_collated(source, scope):
+    def _sort(self, term: Node, sorted_by: list[Operand], *, is_compound: bool) -> None:
+        for each, scope in sorted_by:
+            self._refuse(each, scope, _NO_ORDER, "an order")
+        self._compare_constants(sorted_by, is_sorted=True)
+        if not any(self._is_collated(*each) for each in sorted_by):
             return
+        source = sorted_by[0][0]
         if is_compound or (term.kind == "number" and source.kind != "name"):
             raise refused(
                 self._sql, "the order of a union or of a position, in which SQLite sorts text by code points"
             )
         if term is not source and source.kind == "name":
-            self.edits.append((term.start, term.end, f"{EN_US}({self._sql[source.start : source.end]})"))
+            self.edits.append((term.start, term.end, f"{EN_US}({self._written(source)})"))
         else:
             self._sort_by_key(term)
 
+    def _written(self, name: Node) -> str:
+        if not name.is_implied:
+            return self._sql[name.start : name.end]
+        parts = [each for each in (name.qualifier, name.text) if not each.startswith("(")]
+        return ".".join(map(quoted, parts)).replace("%", self._percent)
+
     def _is_required(self, node: Node, scope: Scope) -> bool:
         """Return whether an operand is a column without NULL, whose order then needs no further words."""
-        if node.kind != "name" or node.text in scope.aliases or self._has_outer_join:
+        if not scope.is_column(node) or self._has_outer_join:
             return False
         fields = scope.fields(node)
         return bool(fields) and not any(each.null or each.generated for each in fields)
@@ -380,12 +572,18 @@ class Review:
     # ---- values
 
     def _use(self, node: Node, scope: Scope, use: Use) -> None:
+        kind = kind_of(use.field)
+        if is_float(use.field):
+            self._as_float(node, scope)
         for leaf in scope.leaves(node):
             if leaf.kind == "parameter":
-                self.uses[leaf.key].append(use)
-            elif self._defines and kind_of(use.field) == "numeric":
-                continue  # the ORM's own definitions quote a decimal, which the column converts
-            elif leaf.kind == "string" or use.is_assigned:
+                self.parameters[leaf.key].uses.append(use)
+                self._refuse_classes([leaf], *_CLASSES["binary"] if kind == "text" else ())
+            elif leaf.kind == "blob":
+                self._blobs -= {leaf} if kind != "text" else set()  # PostgreSQL would reject it
+            elif (self._defines and kind == "numeric") or (use.is_converted and not _is_long(leaf)):
+                continue  # the column converts it, also in the ORM's own definitions, which quote a decimal
+            elif leaf.kind == "string" or use.is_assigned or _is_long(leaf):
                 self.literals[leaf] = use
 
     def _within_query(self, value: Node, scope: Scope, use: Use) -> None:
@@ -430,14 +628,18 @@ class Review:
     def _assign(self, value: Node, field: Any, scope: Scope) -> None:
         self._use(value, scope, Use(field, is_assigned=True))
         if kind_of(field) in {"integer", "numeric"} and not self._is_compiled(value):
-            for each in set(scope.terms(value)).difference(scope.leaves(value)):
-                self.computed[each.key] += (float,)
-        for each in scope.leaves(value) if kind_of(field) == "text" else ():
-            if each.kind == "parameter":
-                self.computed[each.key] += (datetime, time, timedelta)
+            self._refuse_classes(set(scope.terms(value)).difference(scope.leaves(value)), float)
+        if kind_of(field) == "text":
+            self._refuse_classes(scope.leaves(value), datetime, time, timedelta)
         sources = [] if value.kind == "number" or self._is_compiled(value) else scope.fields(value)
         if (template := stored_by(field)) and _may_not_fit(value, template, scope):
-            self._stored.append((value, template))
+            if not value.is_implied:
+                rounding = numbers.rounding(value, scope) if kind_of(field) == "integer" else "{}"
+                self._stored.append((value, template.replace("{}", rounding)))
+            elif any(_is_wider(stored_by(each), template) for each in sources if kind_of(each) != "other"):
+                raise refused(
+                    self._sql, f"a * that fills {field.name} from a wider column, which SQLite does not check"
+                )
         for source in sources:
             if _needs_conversion(column_field(source), column_field(field)):
                 raise refused(self._sql, f"a value for {field.name} that SQLite would store without converting it")
@@ -452,13 +654,19 @@ def _compared(nodes: list[Node], place: int) -> list[Node]:
     places = [left, right, right + 2] if nodes[place].word == "between" else [left, right]
     if "collate" in {at(nodes, left - 1).word, at(nodes, right + 1).word}:
         return []
-    return [at(nodes, each) for each in places if at(nodes, each).is_operand]
+    return [_with_bits(nodes, each) for each in places if at(nodes, each).is_operand or at(nodes, each).word == "~"]
 
 
-def _compared_fields(node: Node, scope: Scope) -> list[Any]:
-    """Return an operand's fields. For a comparison, any kind of number can stand for the result of mathematics."""
-    is_number = node.kind == "call" and node.text in _MATHEMATICS
-    return scope.fields(node) or ([WHOLE] if is_number else [])
+def _with_bits(nodes: list[Node], place: int) -> Node:
+    """Return an operand, or a group that stands for the operation on bits of which it is a part."""
+    around = nodes[max(place - 1, 0) : place + 2]
+    operators = [each for each in around if each.word in BITWISE]
+    return Node("group", "", nodes[place].start, nodes[place].end, operators) if operators else nodes[place]
+
+
+def _members(node: Node, scope: Scope) -> list[Operand]:
+    """Return the values of a list or of a subquery, or else the operand itself."""
+    return scope.passed_on(node) if node.kind == "group" else [(node, scope)]
 
 
 def _by_column(operands: list[Node], scope: Scope, *, is_list: bool) -> list[list[Operand]]:
@@ -478,31 +686,39 @@ def _by_column(operands: list[Node], scope: Scope, *, is_list: bool) -> list[lis
 
 def _may_not_fit(value: Node, template: str, scope: Scope) -> bool:
     """Return whether only the statement can find out if a value fits the column that has this template."""
-    if value.kind == "name" and value.text not in scope.aliases:
+    if scope.is_column(value):
         return any(stored_by(each) != template for each in scope.fields(value))
+    if value.kind == "chain" and template.endswith(" 64)") and scope.kinds(value) == {"integer"}:
+        is_whole = all(
+            each.kind == "number" or (each.kind == "name" and scope.fields(each)) for each in value.parts[::2]
+        )
+        return not is_whole or bool(numbers.overflowing(value, scope))
     return value.is_operand and value.kind not in _CONSTANT
 
 
-def _drops_rest(chain: Node, scope: Scope) -> bool:
-    """Return whether all operands of a chain can be integers here, although one is none on PostgreSQL."""
-    operands = chain.parts[::2]
-    mixed = [
-        each
-        for each in operands
-        if each.kind in {"call", "case"}
-        and "float" in scope.kinds(each)
-        and any(inner.kinds(branch) == {"integer"} for branch, inner in scope.passed_on(each))
-    ]
-    has_float = any("float" in scope.kinds(each) for each in operands if each not in mixed)
-    return not has_float and (bool(mixed) or WHOLE in scope.fields(chain))
+def _is_wider(source: str, target: str) -> bool:
+    """Return whether a column with one template of ``stored_by`` can hold more than a column with another."""
+    sizes = [[int(each) for each in re.findall(r" (\d+)", template)] for template in (source, target)]
+    return not source or (source.partition("(")[0] == target.partition("(")[0] and sizes[0] > sizes[1])
 
 
-def _is_column(node: Node, scope: Scope) -> bool:
-    return node.kind == "name" and node.text not in scope.aliases
+def _names_table(node: Node, before: Node, scope: Scope) -> bool:
+    """Return whether a call is a table's name before its columns, as in `REFERENCES log (id)`."""
+    is_declared = before.text in {"as", "exists", "references", "view"} and before.kind != "string"
+    return node.kind == "call" and (is_declared or bool(node.qualifier) or scope.is_source(node))
 
 
-def _is_float_column(field: Any) -> bool:
-    return bool(field.name) and kind_of(field) == "float"
+def _is_compound(nodes: list[Node]) -> bool:
+    return any(each.word in COMPOUNDS for each in nodes)
+
+
+def _is_random(node: Node) -> bool:
+    return node.kind == "call" and node.text == "random"
+
+
+def _is_long(node: Node) -> bool:
+    is_decimal = node.kind == "number" and re.fullmatch(r"-?\d*\.?\d*([eE][-+]?\d{1,4})?", node.text)
+    return bool(is_decimal) and numbers.is_long(Decimal(node.text))
 
 
 def _places(node: Node, scope: Scope) -> int | None:
@@ -513,26 +729,25 @@ def _places(node: Node, scope: Scope) -> int | None:
     return None
 
 
-def _has_inexact_constant(chain: Node, scope: Scope) -> bool:
-    """Return whether PostgreSQL computes a chain in decimals, with a constant that no float equals, such as 0.1."""
-    operands = [each.parts[0] if each.kind == "group" and len(each.parts) == 1 else each for each in chain.parts[::2]]
-    constants = [each.text for each in operands if each.kind == "number" and re.fullmatch(r"-?\d*\.\d+", each.text)]
-    others = [whole for whole, each in zip(chain.parts[::2], operands, strict=True) if each.kind != "number"]
-    is_exact = not others or {kind for each in others for kind in scope.kinds(each)} == {"integer"}
-    return is_exact and any(Decimal(each) != float(each) for each in constants)
-
-
 def _begins_frame(nodes: list[Node], place: int) -> bool:
     return nodes[place].kind == "name" and nodes[place].text in _FRAMES and nodes[place - 1].word != ","
 
 
-def _sorted_column(term: Node, nodes: list[Node]) -> Node:
-    """Return the result column that a term of ORDER BY names by its position or its alias, or else the term."""
-    for position, column in enumerate(selected(nodes), start=1):
-        is_alias = len(column) > 1 and term.kind == "name" and not term.qualifier and column[-1].text == term.text
-        if is_alias or (term.kind == "number" and term.text == str(position)):
-            return column[0]
-    return term
+def _sorted_columns(term: Node, nodes: list[Node], scope: Scope) -> list[Operand]:
+    """Return the result column that a term of ORDER BY names, in each SELECT of a union, or else the term."""
+    names = scope.names(nodes)
+    place = len(names)
+    if term.kind == "number" and term.text.isdigit():
+        place = int(term.text) - 1
+    elif term.kind == "name" and not term.qualifier and term.text in names:
+        place = names.index(term.text)
+    found = [row[place] for row in scope.results(nodes) if 0 <= place < min(len(row), len(names))]
+    is_itself = len(found) == 1 and term.kind == found[0][0].kind == "name" and found[0][0].text == term.text
+    return (
+        found
+        if found and not (is_itself and scope.in_tables(term) == scope.in_tables(found[0][0]))
+        else [(term, scope)]
+    )
 
 
 def _needs_conversion(source: Any, target: Any) -> bool:

@@ -17,8 +17,8 @@ from ...gateway import gateway
 from ...gateway.connections import has_node
 from ..expressions.types import column_field
 from ..marker import look_up
-from .outline import Node, outline
-from .scopes import Columns, Scope, Tables, kind_of
+from .outline import outline
+from .scopes import Columns, Derived, Scope, Tables, kind_of
 
 Definition: TypeAlias = list[tuple[Any, ...]]
 """For each column: its name, its type, whether it is required, whether it is a key, and the SQL of its view."""
@@ -28,10 +28,12 @@ _DECLARED: Final[dict[str, Any]] = {
     **dict.fromkeys(("datetime", "timestamp", "timestamptz"), models.DateTimeField),
     **dict.fromkeys(("bool", "boolean"), models.BooleanField),
     **dict.fromkeys(("varchar", "text"), models.TextField),
+    **dict.fromkeys(("real", "float", "double"), models.FloatField),
+    **dict.fromkeys(("int", "integer", "smallint"), models.AutoField),  # its column, too, may hold 64 bits
+    "bigint": models.BigIntegerField,
     "num": models.DecimalField,  # of CREATE TABLE AS, which declares dates so too
     "date": models.DateField,
     "time": models.TimeField,
-    "real": models.FloatField,
 }
 _DEFINITION: Final = """
     SELECT lower(name), lower(type), "notnull", pk,
@@ -101,10 +103,12 @@ def _of_view(definition: Definition, of_models: Tables) -> Columns:
     """Return the models' fields that a view shows. A column's type does not tell a UUID, JSON or a duration."""
     if not definition or (sql := definition[0][-1]) is None:
         return {}
-    scope = Scope(outline(sql, has_parameters=False), of_models, None, {})
+    whole = outline(sql, has_parameters=False)
+    view = Derived(whole.parts, lambda: outer)
+    outer = Scope(whole, of_models, None, {})
     found = {}
     for name, *_ in definition:
-        fields = scope.fields(Node("name", name, 0, 0))
+        fields = [field for each, scope in view.operands(name) for field in scope.fields(each)]
         if len(set(map(kind_of, fields))) == 1:
             found[name] = copy(column_field(fields[0]))
             found[name].null = True
