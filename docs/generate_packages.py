@@ -21,6 +21,7 @@ If a package of yours needs a setting or cannot work, `manage.py check` and `mig
 [`raft assess`](moving.md) tells you before you move.
 
 For a package that is not listed, search its code for `connection.vendor` and `ENGINE`. Neither names PostgreSQL here.
+A tool that runs your staff's SQL should get [a read-only alias](settings.md#a-read-only-alias).
 
 | package | version | result | note |
 |---|---|---|---|

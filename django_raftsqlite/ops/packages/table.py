@@ -197,7 +197,8 @@ PACKAGES: Final = (
         "django-sql-explorer",
         "5.3.1",
         "explorer",
-        note="Its queries are raw SQL. Their results show values as they are stored, so 9.90 is 9.9.",
+        note="Give it a read-only alias. Its queries are raw SQL, so some are refused, such as `price / 2`. Results "
+        "show values as they are stored, so 9.90 is 9.9.",
     ),
     Package("django-taggit", "7.0.0", "taggit"),
     Package("django-tasks-db", "0.13.0", "django_tasks_db"),

@@ -3,7 +3,9 @@
 from django.db import models
 from django.urls import path
 
-from .registry import Job, names, trial, visitor
+from tests.support.projects import block
+
+from .registry import Job, names, refusal, trial, visitor
 
 
 @trial("djangorestframework", "rest_framework")
@@ -129,7 +131,9 @@ def import_export(shop):
 @trial(
     "django-sql-explorer",
     "explorer",
-    settings='EXPLORER_CONNECTIONS, EXPLORER_ENABLE_ANONYMOUS_STATS = {"Shop": "default"}, False',
+    settings=block("settings.md", "query_only")
+    + 'EXPLORER_CONNECTIONS, EXPLORER_ENABLE_ANONYMOUS_STATS = {"Shop": "reports"}, False',
+    on_postgresql='DATABASES["reports"]["OPTIONS"] = {"options": "-c default_transaction_read_only=on"}',
     is_copied=True,
 )
 def sql_explorer(shop):
@@ -138,7 +142,7 @@ def sql_explorer(shop):
         from explorer.models import Query
 
         shop.stock()
-        database, _ = DatabaseConnection.objects.get_or_create(alias="default", engine="django_connection")
+        database, _ = DatabaseConnection.objects.get_or_create(alias="reports", engine="django_connection")
         for title, sql in {
             "names": "SELECT name FROM shop_item WHERE name LIKE '%$$letter$$%' OR price IS NULL ORDER BY name",
             "prices": "SELECT name FROM shop_item WHERE price > 0.1 ORDER BY price DESC",
@@ -154,5 +158,9 @@ def sql_explorer(shop):
             query.params = {"letter": "B"}
             yield CSVExporter(query).get_output()
         yield sorted(name for name, _ in dict(schema_info(query.database_connection))["shop_item"])
+        query.sql = "DELETE FROM shop_item"
+        yield bool(refusal(query.execute_query_only)), shop.Item.objects.count()
+        query.sql = "SELECT price / 2 FROM shop_item WHERE name = 'apple'"
+        yield bool(refusal(query.execute_query_only)) or query.execute_query_only().data == [[1.5]]
 
     return Job(ask, fill)

@@ -7,12 +7,17 @@ import sys
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
+from uuid import UUID
 
 import pytest
 from django.apps import apps
+from django.db.models import CharField, UUIDField
 from django.test import override_settings
 
 from django_raftsqlite.ops.checks import packages
+from django_raftsqlite.ops.copying import watson
+from django_raftsqlite.ops.copying.engines import Postgresql, Sqlite
 from django_raftsqlite.ops.packages.table import PACKAGES, Package, Result
 from tests.django_suite import orm_packages
 from tests.packages.trials import all_trials
@@ -74,6 +79,20 @@ def test_no_search_backend_of_wagtail_may_guess(guessing: str, monkeypatch: Any)
     for backends, count in (({"default": server}, 0), ({"default": server, "spare": {"BACKEND": guessing}}, 1)):
         with override_settings(WAGTAILSEARCH_BACKENDS=backends):
             assert len(reported(ROWS["wagtail"], monkeypatch, default=POSTGRESQL)) == count
+
+
+def test_a_copy_respells_only_the_keys_that_watson_takes_for_uuids(monkeypatch: Any) -> None:
+    def model(name: str, pk: Any) -> Any:
+        return SimpleNamespace(_meta=SimpleNamespace(app_label="shop", model_name=name, pk=pk))
+
+    monkeypatch.setattr(apps, "get_models", lambda: [model("note", UUIDField()), model("code", CharField())])
+    source = SimpleNamespace(run=lambda _: [(1, "shop", "note"), (2, "shop", "code")])
+    index: Any = SimpleNamespace(engine=source, columns=["object_id", "content_type_id", "title"])
+    key = UUID(int=0xABC)
+    theirs = [(str(key), 1, "a"), (str(key), 2, "a text key"), ("17", 1, "an earlier key")]
+    ours = watson.respelling(index, Mock(Sqlite))(theirs)
+    assert ours == [(key.hex, 1, "a"), *theirs[1:]]
+    assert watson.respelling(index, Mock(Postgresql))(ours) == theirs
 
 
 @pytest.mark.slow
