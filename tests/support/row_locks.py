@@ -39,4 +39,4 @@ def ignored_locks():
 
 def prefer_the_lease(monkeypatch):
     """Make every read committed transaction escalate to the write lease, as a long one does."""
-    monkeypatch.setattr(ReadCommittedTransaction, "_needs_lease", lambda _: True)
+    monkeypatch.setattr(ReadCommittedTransaction, "_wants_lease", lambda _: True)

@@ -14,6 +14,10 @@ GRACE_SECONDS = 1.0
 """The time that a transaction's process gets to yield, after which the write lock is revoked."""
 LOCKING_GRACE_SECONDS = 3.5
 """The time that a transaction with unreported row locks gets to yield the write lock."""
+PINNED_SHARE = 0.2
+"""About the share of its first run's time that a statement takes again, once it is pinned or dropped."""
+PINNING_FACTOR = 20
+"""How many times as long as its statements ran a transaction may take to write its ids into them."""
 
 OUTLIVES_HOST_SECONDS = 0.5
 """The age from which row locks outlive the process that hosts their node."""

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 
-from ...common.clock import monotonic
 from ...exceptions import OperationalError
 from ...node.messages.locks import MAX_LOCKS
-from ...sqlite.dry_run.touched_rows import LargeWrite
 from ...sqlite.dry_run.views import NoView, View
 from ...sqlite.entry import Fence, NewIds, Result
 from ...sqlite.errors import StatementError
@@ -17,11 +15,8 @@ from ..locking.statements import LockingStatement
 from ..locking.write_set import Write
 from ..pinning import has_automatic_ids
 from ..waiting.deadline import wait_for_write_lock
+from .own_view import NeedsSpeculation, OwnView
 from .writing import Writing
-
-
-class NeedsLease(Exception):
-    """A statement cannot be part of a write set that is replayed on private views."""
 
 
 class ViewRunner:
@@ -33,18 +28,17 @@ class ViewRunner:
     def __init__(self, writing: Writing, freshen: Callable[..., object]) -> None:
         self._writing = writing
         self._freshen = freshen
-        self._view: View | None = None
-        self._content = object()  # the name by which a view with the whole write set is found
+        self.view = OwnView(writing, writing.pace.replayed_on_view)
 
     def run(self, run: LockingStatement, *, writes: bool) -> Write | None:
         """Run a statement once, and take its locks. Return None if it must run again.
 
-        Raises NeedsLease, LargeWrite or NoView if only the speculative connection can run it.
+        Raises NeedsSpeculation, LargeWrite or NoView if only the speculative connection can run it.
         """
         node, activity, deadline, _, write_set, locks, pace = self._writing
         waited = locks.waited
         run.is_current |= not self._await_read_level(barrier=run.needs_barrier)
-        with self._borrowed_view() as view:
+        with self.view.borrowed() as view:
             applied = view.committed.applied
             if not writes:
                 run.run(view.execute)
@@ -74,13 +68,11 @@ class ViewRunner:
         first = None if run.runs or run.ids else view.next_id(run.statement.sql)
         if first and has_automatic_ids(run.statement, first) and not self._lock_with_ids(view, run, first):
             return False
-        view.content = None
-        view.mark()
+        self.view.begin_write(view)
         if not self._run_until_ids_are_granted(view, run):
             return False
         self._note_ids(run)
-        self._writing.write_set.may_violate_foreign_keys |= view.violates_foreign_keys
-        view.content = self._content
+        self.view.end_write(view)
         return True
 
     def _run_until_ids_are_granted(self, view: View, run: LockingStatement) -> bool:
@@ -97,7 +89,7 @@ class ViewRunner:
             used = run.provisional_ids()
             is_automatic = used is not None and has_automatic_ids(run.statement, used)
             if run.access_set is None or run.access_set.unrepeatable or is_automatic is None:
-                raise NeedsLease
+                raise NeedsSpeculation
             if used is None or not is_automatic:
                 return True
             if not self._lock_with_ids(view, run, used):
@@ -117,7 +109,7 @@ class ViewRunner:
             write_set.note_own_ids(run.statement, run.outcome)
 
     def _lock_with_ids(self, view: View, run: LockingStatement, ids: NewIds) -> bool:
-        return run.lock_with_ids(ids, view.committed.applied, self._make_room) and self._view is not None
+        return run.lock_with_ids(ids, view.committed.applied, self._make_room) and self.view.is_borrowed
 
     def _await_read_level(self, *, barrier: bool) -> object:
         deadline = self._writing.deadline
@@ -125,53 +117,20 @@ class ViewRunner:
             lambda _: self._freshen(barrier=barrier), deadline.limits, deadline.for_write_lock()
         )
 
-    @contextmanager
-    def _borrowed_view(self) -> Iterator[View]:
-        """Lend a view of the newest state with the write set."""
-        node, activity, _, lease, write_set, _, pace = self._writing
-        try:
-            view = node.views.borrow(activity, self._content, lease.pragmas)
-            self._view = view
-            if view.content is not self._content:
-                self._writing.note_state(view.committed)
-                if write_set.writes:
-                    began = monotonic()
-                    write_set.merge()
-                    write_set.replay(view.execute, write_set.writes, is_same_state=False)
-                    pace.replayed_on_view(monotonic() - began)
-                view.content = self._content
-            yield view
-        except BaseException as error:
-            if not isinstance(error, NeedsLease | LargeWrite):
-                self._discard()
-            raise
-        finally:
-            self._give_back()
-
     def _make_room(self) -> None:
         """Give up what other transactions could use, before a long wait."""
-        self._give_back()
+        self.view.give_back()
         self._writing.node.admission.leave(self._writing.activity.id)
-
-    def _give_back(self) -> None:
-        view, self._view = self._view, None
-        if view is not None:
-            self._writing.node.views.give_back(view)
-
-    def _discard(self) -> None:
-        self._view = None
-        self._writing.node.views.discard(self._writing.activity)
 
     def forget_view(self) -> None:
         """Note that no view has the present write set."""
-        content, self._content = self._content, object()
-        self._writing.node.views.forget(content)
+        self.view.forget()
 
     def violates_foreign_keys(self) -> bool:
         """Return whether a deferred foreign key is certainly violated on the newest state."""
         with suppress(NoView, OperationalError):  # COMMIT meets the same trouble
             self._await_read_level(barrier=True)
-            with self._borrowed_view() as view:
+            with self.view.borrowed() as view:
                 return view.violates_foreign_keys
         return False
 
@@ -191,8 +150,3 @@ class ViewRunner:
             preconditions=write_set.preconditions(locks.name),
         )
         wait_for_write_lock(lambda seconds: send(timeout=seconds), deadline.limits, deadline.for_write_lock())
-
-    def close(self) -> None:
-        """Give up the view, in whatever state a failure has left it."""
-        self._discard()
-        self.forget_view()

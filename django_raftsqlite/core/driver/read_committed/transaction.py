@@ -30,7 +30,8 @@ from ..locking.statements import FREE_RUNS, LockingStatement, RolledBack
 from ..locking.write_set import NOT_ROWS, Write, WriteSet
 from ..states import READ_COMMITTED, TransactionState
 from ..transaction import Transaction
-from .on_view import NeedsLease, ViewRunner
+from .on_view import ViewRunner
+from .own_view import NeedsSpeculation
 from .under_lease import LeaseRunner
 from .writing import Writing
 
@@ -169,17 +170,19 @@ class ReadCommittedTransaction(Transaction):
             self._lose(error)
 
     def _run_until_locked(self, run: LockingStatement, *, writes: bool, undone: bool) -> None:
-        needs_lease = writes and not traits(run.statement.sql).dml
+        needs_speculation = writes and not traits(run.statement.sql).dml
         self._begin_statement(nowait=run.nowait)
         attempts = count()
         write = None
         while write is None:
             self._check_deadline(next(attempts))
-            runner = self._choose_runner(under_lease=needs_lease or self._needs_lease())
+            runner = self._choose_runner(
+                speculates=needs_speculation or self._needs_speculation(), wants_lease=self._wants_lease()
+            )
             try:
                 write = runner.run(run, writes=writes)
-            except (NeedsLease, LargeWrite, NoView) as cause:
-                needs_lease = True
+            except (NeedsSpeculation, LargeWrite, NoView) as cause:
+                needs_speculation = True
                 self._has_no_view = isinstance(cause, NoView)
             except RowLocked as blocked:
                 if run.nowait or self.state not in _ESCALATED:
@@ -250,19 +253,26 @@ class ReadCommittedTransaction(Transaction):
 
     # ---- the choice of the runner
 
-    def _needs_lease(self) -> bool:
-        if self.state is TransactionState.UNDER_LEASE or self._has_no_view or not self.lease.yields_soon:
+    def _needs_speculation(self) -> bool:
+        """Return whether the next statement needs the speculative connection, whatever it is."""
+        if self._has_no_view or not self.lease.yields_soon:
             return True
-        is_slow = self.activity.is_job and self._parts.pace.wants_lease and bool(self.deadline.limits.patience)
-        return is_slow or bool(self._write_set.unrepeatable) or self._write_set.size > write_set.MAX_BYTES
+        return bool(self._write_set.unrepeatable) or self._write_set.size > write_set.MAX_BYTES
 
-    def _choose_runner(self, *, under_lease: bool) -> ViewRunner | LeaseRunner:
+    def _wants_lease(self) -> bool:
+        """Return whether the transaction is a job that would be much quicker with the write lease."""
+        return self.activity.is_job and self._parts.pace.wants_lease and bool(self.deadline.limits.patience)
+
+    def _choose_runner(self, *, speculates: bool, wants_lease: bool = False) -> ViewRunner | LeaseRunner:
+        """Return the runner for the next step. One that ``speculates`` needs the lease, and not only wants it."""
         if self.state is TransactionState.REPORTING:
             self._leave_lease()
-        if self.state is TransactionState.ON_VIEW and under_lease:
+        if self.state is TransactionState.ON_VIEW and (speculates or wants_lease):
             self._escalate()
         super().check()
         assert self._runner is not None
+        if speculates:
+            self._lease_runner.forget_view()
         return self._runner
 
     def _escalate(self) -> None:
@@ -360,8 +370,8 @@ class ReadCommittedTransaction(Transaction):
 
     def _truncate_writes(self, mark: int) -> None:
         if removed := self._write_set.truncate(mark):
-            if self.state is TransactionState.ON_VIEW:
-                self._view_runner.forget_view()
+            assert self._runner is not None
+            self._runner.forget_view()
             self._locks.reduce(removed[0].lock_mark)
             for pragma in (write for write in removed if not write.undone):
                 pragma.lock_mark = removed[0].lock_mark
@@ -374,8 +384,8 @@ class ReadCommittedTransaction(Transaction):
     def commit(self) -> None:
         with self._mutex:
             try:
-                is_on_view = self.state is TransactionState.ON_VIEW
-                if is_on_view and self._write_set.may_violate_foreign_keys and not self._needs_lease():
+                may_violate = self.state is TransactionState.ON_VIEW and self._write_set.may_violate_foreign_keys
+                if may_violate and not (self._needs_speculation() or self._wants_lease()):
                     self._check_foreign_keys()
                 super().commit()
             except IntegrityError:
@@ -400,7 +410,7 @@ class ReadCommittedTransaction(Transaction):
             self._yield_if_certain()
         for attempt in count():
             self._check_deadline(attempt)
-            runner = self._choose_runner(under_lease=bool(self._write_set.dependent))
+            runner = self._choose_runner(speculates=bool(self._write_set.dependent))
             try:
                 runner.commit(self._fences)
             except RowLocked as blocked:
@@ -422,15 +432,15 @@ class ReadCommittedTransaction(Transaction):
 
     def _yields_before_commit(self) -> bool:
         """Return whether a COMMIT takes so long that waiting writers should go first, or its writes be merged."""
-        if self._write_set.unmerged >= 5 * write_set.MERGE_AT:
+        if self._write_set.unmerged >= 5 * write_set.MERGE_AT and not self._lease_runner.uses_view:
             return not self._write_set.has_escalated
         return self.activity.is_job and self._parts.pace.is_awaited and not self._write_set.dependent
 
     def _leave(self, *, undo: bool) -> None:
         with self._mutex:
             try:
-                if isinstance(self._runner, ViewRunner):
-                    self._runner.close()
+                if self._runner is not None:
+                    self._runner.view.close()
                 super()._leave(undo=undo)
             finally:
                 if self._writing is not None:

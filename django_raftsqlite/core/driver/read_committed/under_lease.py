@@ -9,10 +9,14 @@ from functools import partial
 from itertools import pairwise
 from math import inf
 
+import apsw
+
 from ...common.clock import monotonic
+from ...common.timing import PINNED_SHARE
 from ...exceptions import HostLost
 from ...node.api import LeaseLost, Moved, WriteSession
-from ...sqlite.dry_run.views import CommittedState
+from ...sqlite.determinism.connections import TimeLimit
+from ...sqlite.dry_run.views import CommittedState, View
 from ...sqlite.entry import Fence, Result, Statement
 from ...sqlite.errors import StatementError
 from ...sqlite.tables import read_base
@@ -21,14 +25,22 @@ from ..locking.owner import RowLocked
 from ..locking.statements import LockingStatement, dry_run
 from ..locking.write_set import Write
 from ..waiting.lease_client import not_in_time
+from .own_view import NeedsSpeculation, OwnView
 from .writing import Writing
+
+SIGN_OF_LIFE_SECONDS = 0.02
+"""The time after which a job on its own view tells the host that it is busy, and learns whether writers wait."""
+VIEW_STATEMENT_SECONDS = 0.1
+"""The longest run of a statement on that view. The host would take a longer one for a pause."""
+
+_SIGN_OF_LIFE = Statement("SELECT 1 /* the job's statements run in its own process */", None, 0, 0)
 
 
 class Stage(Enum):
     """What the speculative connection has of the transaction."""
 
     NOTHING = auto()
-    """The session has just begun."""
+    """It has nothing: the session has just begun, or the statements run on a view."""
     REPLAYED = auto()
     """It has exactly the write set and the savepoints."""
     STALE = auto()
@@ -36,7 +48,10 @@ class Stage(Enum):
 
 
 class LeaseRunner:
-    """Runs the statements on the speculative connection, for one holding of the write lease.
+    """Runs the statements for one holding of the write lease.
+
+    Nobody else commits meanwhile. So a job ``uses_view``, which needs no replays and no requests, for as long as its
+    writes are row-local. Anything else, and COMMIT, moves the write set to the speculative connection for good.
 
     Meanwhile the transaction locks free rows without asking. So after the session has ended, nothing else may run
     until :meth:`release` has succeeded.
@@ -47,7 +62,11 @@ class LeaseRunner:
         self._stage = Stage.NOTHING
         self._has_run = False  # whether there may be locks that only the transaction knows
         self.applied = 0  # the log index of the state on which the write set was replayed
-        _, activity, deadline, lease, _, locks, _ = writing
+        _, activity, deadline, lease, write_set, locks, _ = writing
+        self.view = OwnView(writing, self._note_replay_on_view)
+        self.uses_view = activity.is_job and not write_set.dependent
+        self._confirmed: CommittedState | None = None  # the view's state, once it is known to be the session's
+        self._sign_of_life_due = -inf
 
         def request(timeout: float, *, since: float) -> WriteSession:
             session = lease.request(on_idle, timeout, since=since)
@@ -64,28 +83,105 @@ class LeaseRunner:
     def run(self, run: LockingStatement, *, writes: bool) -> Write | None:
         """Run a statement once, and take its locks. Return None if it must run again.
 
-        Raises RowLocked if it would have to wait, and the errors that :meth:`recover` takes.
+        Raises RowLocked if it would have to wait, and the errors that :meth:`recover` takes. If it ``uses_view``, it
+        may raise like :meth:`~.on_view.ViewRunner.run`.
         """
-        _, _, deadline, lease, write_set, locks, pace = self._writing
+        if self.uses_view:
+            return self._run_on_view(run, writes=writes)
+        _, _, _, _, _, locks, pace = self._writing
         self._replay()
         began = monotonic()
         self._stage = Stage.STALE if writes else Stage.REPLAYED
         run.run(partial(dry_run, self._session, locks.contended))
+        write = self._lock(run, writes=writes, in_transaction=self._session.in_transaction)
+        if write is None:
+            return None
+        self._stage = Stage.REPLAYED
+        if isinstance(run.outcome, Result):
+            pace.answered(awaited=run.outcome.awaited)
+            if write.access_set.escalated:
+                pace.escalated(monotonic() - began)
+            write.ran = write.statement if writes else None
+        return write
+
+    def _lock(self, run: LockingStatement, *, writes: bool, in_transaction: bool) -> Write | None:
+        """Take the locks of a dry run. Return None if the statement must run again."""
+        _, _, deadline, lease, write_set, _, _ = self._writing
         deadline.postpone(run.free_seconds)
-        run.check_outcome(in_transaction=self._session.in_transaction)
+        run.check_outcome(in_transaction=in_transaction)
         if isinstance(run.outcome, StatementError):
             lease.confirm_failure(self._session, run.statement.sql, run.outcome)
         if not run.lock(self.applied):
             return None
         write = run.as_write(changes_rows=writes)
-        self._stage = Stage.REPLAYED
-        if isinstance(result := run.outcome, Result):
-            pace.answered(awaited=result.awaited)
-            if write.access_set.escalated:
-                pace.escalated(monotonic() - began)
-            write.ran = write.statement if writes else None
-            write.ids = write_set.note_own_ids(run.statement, result)
+        if isinstance(run.outcome, Result):
+            write.ids = write_set.note_own_ids(run.statement, run.outcome)
         return write
+
+    # ---- on the job's own view
+
+    def _run_on_view(self, run: LockingStatement, *, writes: bool) -> Write | None:
+        self._give_sign_of_life()
+        with self.view.borrowed() as view:
+            if view.committed is not self._confirmed:
+                self._confirm_state(view.committed)
+            if writes:
+                self.view.begin_write(view)
+            self._try_on(view, run, writes=writes)
+            write = self._lock(run, writes=writes, in_transaction=view.in_transaction)
+            if writes and write is not None:
+                self.view.end_write(view)
+                self._writing.lease.replay_seconds += PINNED_SHARE * run.free_seconds
+        return write
+
+    def _try_on(self, view: View, run: LockingStatement, *, writes: bool) -> None:
+        """Do a dry run. Raise NeedsSpeculation if it is slow, or a write that is not row-local."""
+        try:
+            with TimeLimit(view.private.connection, VIEW_STATEMENT_SECONDS):
+                run.run(view.execute)
+        except apsw.InterruptError:
+            raise NeedsSpeculation from None
+        if isinstance(run.outcome, StatementError):
+            if writes and view.in_transaction:
+                view.undo()
+        elif writes and not (run.access_set and run.access_set.is_row_local):
+            raise NeedsSpeculation
+
+    def _give_sign_of_life(self) -> None:
+        """Tell the host that the job is busy, if that is due. Raises the errors that :meth:`recover` takes."""
+        if self._stage is Stage.STALE:
+            self._session.resume()
+            self._stage = Stage.NOTHING
+            self._confirmed = None
+            self._sign_of_life_due = -inf
+            self._check_base()
+        if monotonic() >= self._sign_of_life_due:
+            self._writing.lease.report_replay_time()
+            self._writing.pace.answered(awaited=self._session.execute(_SIGN_OF_LIFE).awaited)
+            self._sign_of_life_due = monotonic() + SIGN_OF_LIFE_SECONDS
+
+    def _confirm_state(self, committed: CommittedState) -> None:
+        """Raise Moved unless a view's state is the one for which the transaction has the lease."""
+        if read_base(committed.reader) != self._session.base:
+            raise Moved
+        self._confirmed = committed
+        self._has_run = True
+        self.applied = committed.applied
+        self._writing.write_set.base = self._session.base
+
+    def _note_replay_on_view(self, seconds: float) -> None:
+        _, _, deadline, lease, _, _, pace = self._writing
+        lease.replay_seconds = seconds
+        pace.replayed_under_lease(seconds)
+        deadline.postpone(seconds)
+
+    def forget_view(self) -> None:
+        """Go on with the speculative connection, where a ROLLBACK TO needs no replay."""
+        if self.uses_view:
+            self.uses_view = False
+            self.view.forget()
+
+    # ---- on the speculative connection
 
     def control(self, sql: str) -> None:
         """Run a savepoint's statement, unless the next replay opens the savepoints anyway.
@@ -100,14 +196,14 @@ class LeaseRunner:
         _, _, deadline, _, write_set, locks, pace = self._writing
         if self._stage is Stage.REPLAYED and not all_rows:
             return
+        self.forget_view()
         session = self._session
         stage, self._stage = self._stage, Stage.STALE
         if stage is not Stage.NOTHING:
             session.resume()
         began = monotonic()
         is_same = session.base == write_set.base
-        if self._has_run and not is_same:
-            raise LeaseLost("another transaction was committed first")
+        self._check_base()
         with self._committed_state() as committed:
             if read_base(committed.reader) != session.base:
                 raise Moved
@@ -125,11 +221,17 @@ class LeaseRunner:
         pace.replayed_under_lease(monotonic() - began)
         deadline.postpone(monotonic() - began)
 
+    def _check_base(self) -> None:
+        if self._has_run and self._session.base != self._writing.write_set.base:
+            raise LeaseLost("another transaction was committed first")
+
     @contextmanager
     def _committed_state(self) -> Iterator[CommittedState]:
         with borrowed(self._writing.node.readers) as reader:
             reader.execute("BEGIN")
             yield self._writing.node.views.state_of(reader)
+
+    # ---- the end
 
     def recover(self, cause: Exception) -> None:
         """Prepare another attempt after the host has rolled the session back (Moved), or the session was lost."""
@@ -155,7 +257,7 @@ class LeaseRunner:
         try:
             if self._writing.lease.session is not None:
                 with suppress(LeaseLost, HostLost):
-                    self._session.yield_lock()
+                    self._writing.lease.begin_to_yield(self._session)
             self._report_locks(knows_tables=knows_tables)
         finally:
             self.close()
@@ -205,6 +307,7 @@ class LeaseRunner:
         """End the session, if it is still open."""
         node, activity, _, lease, _, locks, _ = self._writing
         self._stage = Stage.STALE
+        self.forget_view()
         if lease.session is not None:
             self._session.rollback()
             lease.session = None

@@ -10,6 +10,7 @@ from math import inf
 import apsw
 
 from ...common.clock import monotonic
+from ...common.timing import LOCKING_GRACE_SECONDS, PINNING_FACTOR
 from ...exceptions import HostLost, LeaseTimeout, TransactionConflict
 from ...node.api import MAX_PAUSE_SECONDS, LeaseLost, LockTimeouts, Node, WriteSession, Yields
 from ...sqlite.entry import Statement
@@ -22,13 +23,15 @@ from .modes import Policy
 
 FIRST_PAUSE_SECONDS = 0.003
 """The idle time after which a read committed transaction first yields. It doubles up to MAX_PAUSE_SECONDS."""
+_REPORTED_GROWTH = 1.25
 
 
 class LeaseClient:
     """One transaction's ``policy`` and ``timeouts``, and its write ``session``, if it has one.
 
-    Each session begins with the ``pragmas``, and ``reason`` is the statement that first needed one. The thread that
-    holds the transaction's mutex owns the object.
+    Each session begins with the ``pragmas``, and ``reason`` is the statement that first needed one.
+    ``replay_seconds`` is the time to repeat the writes that a job has made on its own view, where the host cannot
+    measure it. The thread that holds the transaction's mutex owns the object.
     """
 
     def __init__(
@@ -42,6 +45,8 @@ class LeaseClient:
         self.session: WriteSession | None = None
         self.pragmas: dict[str, int] = {}
         self.reason = ""
+        self.replay_seconds = 0.0
+        self._reported_replay_seconds = 0.0
         late = node.config.lease_timeout if policy.yields is Yields.LATE else None
         pause = FIRST_PAUSE_SECONDS if self.yields_soon else late
         self.timeouts = self.timeouts._replace(pause=pause or inf, patience=deadline.limits.patience)
@@ -97,7 +102,22 @@ class LeaseClient:
         """Return the limits by which the host judges the session."""
         if self.policy.yields is Yields.NEVER:
             return self.timeouts.staying()
-        return self.timeouts._replace(yields=self.policy.yields)
+        pause = max(self.timeouts.pause, 2 * self._reported_replay_seconds)  # as the host does with its own measure
+        return self.timeouts._replace(yields=self.policy.yields, pause=pause)
+
+    def report_replay_time(self) -> None:
+        """Let the host tolerate longer pauses, if a return has become much more costly."""
+        if self.session is not None and self.replay_seconds > _REPORTED_GROWTH * self._reported_replay_seconds:
+            self._reported_replay_seconds = max(self.replay_seconds, MAX_PAUSE_SECONDS / 2)
+            self.session.allow(self.timeouts_for_host())
+
+    def begin_to_yield(self, session: WriteSession) -> None:
+        """Tell the host that the transaction is reporting its locks, and how long that may take."""
+        if self.replay_seconds:
+            timeouts = self.timeouts_for_host()
+            seconds = LOCKING_GRACE_SECONDS + PINNING_FACTOR * self.replay_seconds
+            session.allow(timeouts._replace(idle=max(timeouts.idle, seconds)))
+        session.yield_lock()
 
     def stay(self) -> None:
         """Keep the write lease while idle. The application has asked for a lock, and does not expect a conflict."""

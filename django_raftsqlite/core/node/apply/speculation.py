@@ -10,6 +10,7 @@ from typing import NamedTuple
 import apsw
 
 from ...common.interruptions import Condition, is_interruption, on_interruption
+from ...common.timing import PINNED_SHARE
 from ...sqlite.dry_run.commands import Command, Replay, statement_of
 from ...sqlite.dry_run.speculative import SpeculativeConnection
 from ...sqlite.entry import Base, Outcome, RequestId, Result, SeenChanges, Status, decode_transaction, result_digest
@@ -31,9 +32,6 @@ connection must run all the others again, so the limit bounds that repeated work
 
 MAX_WORK_SECONDS = 0.05  # If a transaction ran for longer, or its encoding is larger, then the next
 MAX_PENDING_BYTES = 64 * 1024  # transaction waits until it is applied, which is quicker than running it again.
-
-PINNED_SHARE = 0.2
-"""About the share of its first run's time that a statement takes again, once it is pinned or dropped."""
 
 Ran = Result | StatementError
 

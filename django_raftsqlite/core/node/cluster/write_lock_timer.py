@@ -5,12 +5,10 @@ from __future__ import annotations
 from math import inf
 
 from ...common.clock import monotonic
-from ...common.timing import GRACE_SECONDS, LOCKING_GRACE_SECONDS, OUTLIVES_HOST_SECONDS
+from ...common.timing import GRACE_SECONDS, LOCKING_GRACE_SECONDS, OUTLIVES_HOST_SECONDS, PINNING_FACTOR
 from ..api import MAX_PAUSE_SECONDS, LockTimeouts, Urgency, Yields
 
 ASK_AGAIN_SECONDS = 0.003
-PINNING_FACTOR = 20
-"""How many times as long as its statements ran a transaction may take to write its ids into them."""
 
 
 class WriteLockTimer:
