@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from decimal import Decimal
+from itertools import chain
 from typing import Any, Final
 
 import django
@@ -22,6 +24,7 @@ _LONGEST_CHAIN: Final = 64
 _MAY_BE_LONG: Final[Any] = (WhereNode, Aggregate, TupleIn)
 Parameters: Any = tuple if django.VERSION >= (6, 0) else list
 """The type in which Django's own expressions return parameters. Custom lookups add such sequences with `+`."""
+_PLAIN_VALUES: Final = frozenset((str, int, float, bool, bytes, memoryview, Decimal, type(None)))
 _KEYS: Final = frozenset((models.ForeignKey, models.OneToOneField))
 _AS_STORED: Final = frozenset(
     each
@@ -92,6 +95,21 @@ def regrouped(node: Any) -> Any:
         groups: Any = [WhereNode(node.children[start : start + _LONGEST_CHAIN], node.connector) for start in starts]
         node = WhereNode(groups, node.connector, node.negated)
     return node
+
+
+class InsertingPlainRows(compiler.SQLInsertCompiler):
+    """The part that both setups' compilers of INSERT share."""
+
+    def assemble_as_sql(self, fields: Any, value_rows: Any) -> Any:
+        """Return each row's placeholders and parameters. Django makes several calls for each value."""
+        is_plain = _PLAIN_VALUES.issuperset(map(type, chain.from_iterable(value_rows)))
+        if is_plain and not any(map(_has_own_placeholder, fields)):
+            return [("%s",) * len(fields)] * len(value_rows), value_rows
+        return super().assemble_as_sql(fields, value_rows)
+
+
+def _has_own_placeholder(field: Any) -> bool:
+    return field is None or hasattr(field, "get_placeholder") or hasattr(field, "get_placeholder_sql")
 
 
 class SQLAggregateCompiler(WithinLimits, compiler.SQLAggregateCompiler):

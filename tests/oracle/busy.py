@@ -17,6 +17,7 @@ from django.db.models import F
 from django_raftsqlite import TransactionConflict
 from django_raftsqlite.core.driver import activity
 from django_raftsqlite.core.driver.locking import merging, pace, write_set
+from django_raftsqlite.core.driver.read_committed import under_lease
 from django_raftsqlite.core.driver.states import TransactionState
 from django_raftsqlite.core.node.rows import lock_manager, lock_table
 from django_raftsqlite.core.sqlite.dry_run import touched_rows
@@ -46,12 +47,13 @@ def lower_limits(seed: int, fault: str | None) -> None:
         (merging, "MAX_ROWS", random.choice([2, 100])),
         (touched_rows, "LARGE_ROWS", random.choice([0, 1, 1000])),
         (activity, "WORK_UNIT", random.choice([1, 100])),
-        (activity, "JOB_WORK", 1),
         (lock_table, "INDEXED_KEYS", random.choice([1, 1000])),
         (lock_table, "REMEMBERED_KEYS", random.choice([1, 1000])),
         (pace.JobPace, "wants_lease", random.random() < 0.6),
         (lock_manager, "DEADLOCK_SECONDS", 0.05),
         (_habit, "yields", random.random() < 0.5),
+        (activity, "JOB_WORK", random.choice([0, 1])),  # 0: even the first statement may run on the job's own view
+        (under_lease, "SIGN_OF_LIFE_SECONDS", random.choice([0.0, 0.02])),
     ]
     _patches.close()
     for owner, name, value in [*changes, *([FAULTS[fault]] if fault else [])]:

@@ -158,7 +158,7 @@ class SQLAggregateCompiler(AggregatingExactly, Translating, django_compiler.SQLA
         return self._checked(super().as_sql)
 
 
-class SQLInsertCompiler(Translating, django_compiler.SQLInsertCompiler):
+class SQLInsertCompiler(Translating, plain_compiler.InsertingPlainRows):
     """The compiler of INSERT."""
 
     _lacks_upsert = False

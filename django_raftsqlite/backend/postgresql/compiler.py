@@ -182,7 +182,7 @@ class _Writing(Translating):
         return self.cheapest(lambda: write(node), lambda sql: (select + sql[0], sql[1]))
 
 
-class SQLInsertCompiler(_Writing, django_compiler.SQLInsertCompiler):
+class SQLInsertCompiler(_Writing, plain_compiler.InsertingPlainRows):
     """The compiler of INSERT."""
 
     @cached_property

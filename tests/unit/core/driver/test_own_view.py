@@ -96,7 +96,7 @@ def test_a_violated_foreign_key_fails_the_commit_and_leaves_the_job_open(site):
 
 def test_a_busy_job_lets_writers_pass_and_keeps_its_rows_and_ids(site):
     job = begin(site, FIRST)
-    waiter = site.pool.submit(site.rows, FIRST)
+    waiter = site.run(site.worker(), FIRST)
     count = work_until_done(job, ADD, site.pool.submit(site.rows, "INSERT INTO item (n) VALUES (1)"))
     ids = job.execute(ADDED).fetchall()
     assert len(ids) == count and not waiter.done()

@@ -9,6 +9,7 @@ import apsw
 import pytest
 
 from django_raftsqlite import dbapi
+from django_raftsqlite.core.driver import activity
 from django_raftsqlite.core.driver.locking import merging, write_set
 from django_raftsqlite.core.exceptions import IntegrityError
 from django_raftsqlite.core.node.api import NodeConfig, Urgency
@@ -17,7 +18,7 @@ from django_raftsqlite.core.sqlite.dry_run import touched_rows
 from django_raftsqlite.core.sqlite.lock_modes import WHOLE
 from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE
 from tests.support.deadlines import scaled
-from tests.support.row_locks import ask_manager, held_locks
+from tests.support.row_locks import ask_manager, held_locks, prefer_the_lease
 from tests.support.seeds import choose_seed
 
 KEY = "id INTEGER PRIMARY KEY AUTOINCREMENT"
@@ -109,6 +110,9 @@ def test_random_writes_with_random_pauses_leave_the_rows_that_sqlite_leaves(tmp_
     monkeypatch.setattr(write_set, "MERGE_AT", random.choice([1, 8, 500]))
     monkeypatch.setattr(merging, "MAX_ROWS", random.choice([2, 100]))
     monkeypatch.setattr(touched_rows, "LARGE_ROWS", random.choice([2, 1000]))
+    if case % 2:
+        monkeypatch.setattr(activity, "JOB_WORK", 0)
+        prefer_the_lease(monkeypatch)
     with ExitStack() as stack:
         node = ProcessNode(NodeConfig(tmp_path / "db.sqlite3", "localhost", ("localhost",), durable=False))
         stack.callback(node.close)
