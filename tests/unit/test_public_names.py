@@ -128,8 +128,9 @@ SETTINGS = """
 LITERALS = """
     RAFTSQLITE_STATUS_TOKEN RAFTSQLITE_STATUS_ACCESS RAFTSQLITE_HTTP_USERS RAFTSQLITE_HTTP_TABLES
     RAFT_FENCE RAFT_TOKEN django_raftsqlite.statements raftsqlite.commit raftsqlite.lease_wait
+    django_raftsqlite.management.dbbackup.Connector
 """
-"""Django settings, environment variables, the logger and the spans."""
+"""Django settings, environment variables, the logger, the spans, and the connector for django-dbbackup."""
 
 CACHE_OPTIONS = "IGNORE_EXCEPTIONS MAX_BYTES MAX_VALUE_BYTES MAX_ENTRIES CULL_FREQUENCY"
 

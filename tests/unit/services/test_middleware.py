@@ -319,7 +319,7 @@ def test_a_post_that_has_queued_a_write_is_not_invited_to_come_again() -> None:
 def test_a_post_may_have_committed_in_a_database_of_another_backend(monkeypatch: pytest.MonkeyPatch) -> None:
     client = Client(raise_request_exception=False)
     assert client.post("/unavailable/?reason=no quorum").status_code == 503
-    monkeypatch.setattr("django_raftsqlite.middleware.aliases", list)
+    monkeypatch.setattr("django_raftsqlite.middleware.aliases_and_mirrors", list)
     assert client.post("/unavailable/?reason=no quorum").status_code == 500
 
 
