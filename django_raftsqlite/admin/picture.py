@@ -131,7 +131,7 @@ def _facts(status: NodeStatus, recent: Sequence[RecentPoint], now: float) -> Ite
     else:
         when = "" if timed is latest else f", {seconds(timed['ago'])} ago"
         yield "Commit latency", seconds(timed["p50"]), f"99 % within {seconds(timed['p99'])}{when}"
-    yield "Write lease", "held" if status["lease"] else "free", f"{status['waiting']} waiting"
+    yield "Write lock", "held" if status["lease"] else "free", f"{status['waiting']} waiting"
     yield _last_snapshot(status["log"])
     last = status["last_backup"]
     if last is None:

@@ -111,8 +111,7 @@ def _basics(alias: str, status: NodeStatus) -> list[tuple[str, object]]:
         ("digest", status["digest"]),
         ("protocol", _protocol(status["protocol"])),
         ("host", f"process {host.get('pid')}" + (f", {len(attached)} attached" if attached else "") + _shy(host)),
-        ("write lease", status.get("lease") or "free"),
-        *_write_lock(status),
+        ("write lock", "; ".join(_write_lock(status))),
     ]
 
 
@@ -158,15 +157,14 @@ def _troubles(status: NodeStatus) -> Iterable[tuple[str, str]]:
         yield "DIFFERS", reason
 
 
-def _write_lock(status: NodeStatus) -> Iterable[tuple[str, str]]:
-    if not (lock := status.get("write_lock")):
-        return
-    text = f"held for {100 * lock['held']:.0f} % of the last minute"
-    if (most := lock["most_awaited"]) is not None:
-        whom = f"transaction {most['transaction']}" if most["transaction"] else "their turn"
-        table = f", on the table {most['table']}" if most["table"] else ""
-        text += f"; {most['waiting']} of {lock['waiting']} waiting writers wait for {whom}{table}"
-    yield "write lock", text
+def _write_lock(status: NodeStatus) -> Iterable[str]:
+    yield status.get("lease") or "free"
+    if lock := status.get("write_lock"):
+        yield f"held for {100 * lock['held']:.0f} % of the last minute"
+        if (most := lock["most_awaited"]) is not None:
+            whom = f"transaction {most['transaction']}" if most["transaction"] else "the lock"
+            table = f", on the table {most['table']}" if most["table"] else ""
+            yield f"{most['waiting']} of {lock['waiting']} waiting writers wait for {whom}{table}"
 
 
 def _is_ranked(status: NodeStatus) -> bool:
@@ -209,7 +207,7 @@ def at_work(status: NodeStatus) -> str:
         )
         for each in status["transactions"]
     ]
-    lines = list(table(rows)) if len(rows) > 1 else ["No transaction holds the write lease or waits for it."]
+    lines = list(table(rows)) if len(rows) > 1 else ["No transaction holds the write lock or waits for it."]
     if unknown := status["transactions_unknown"]:
         lines += ["", f"No answer from {', '.join(unknown)}: unreachable."]
     return "\n".join(lines)

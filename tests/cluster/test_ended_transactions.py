@@ -97,12 +97,10 @@ def test_every_node_lists_the_transactions_of_all(
     second.execute("BEGIN")
     waiting = Other(second, "DELETE FROM t")
     for node in trio.nodes:
-        held = listed(
-            node, node=trio.peers[0], state="idle, with the write lease", statement="SELECT count(*) FROM t"
-        )
+        held = listed(node, node=trio.peers[0], state="idle, with the write lock", statement="SELECT count(*) FROM t")
         assert held["thread"] == threading.current_thread().name
         assert len(held["id"]) == 8
-        assert listed(node, node=trio.peers[1], state="waiting for the write lease")["thread"] == "other"
+        assert listed(node, node=trio.peers[1], state="waiting for the write lock")["thread"] == "other"
     first.rollback()
     assert waiting.result() is None
     second.rollback()

@@ -26,7 +26,7 @@ def test_database_is_locked_names_the_node_the_process_the_age_and_the_first_sta
     guest.call("begin")
     guest.call("create", text="by the holder")
     expected = re.compile(
-        rf"database is locked: the write lease is held by node {re.escape(node.address)}, process {guest.pid}, "
+        rf"database is locked: the write lock is held by node {re.escape(node.address)}, process {guest.pid}, "
         r'for [0-9.]+ s: INSERT INTO "ledger_event"'
     )
     others: list[Worker] = [*(member.worker for member in cluster if member.worker is not None), node.attach()]

@@ -25,7 +25,7 @@ MAX_LOGGED_LENGTH = 1000
 """The maximum number of characters of a statement that are logged."""
 
 _NODE_WAITS = {
-    "begin": "waiting for the write lease",
+    "begin": "waiting for the write lock",
     "submit": "replicating",
     "commit_write_set": "replicating",
     "read_barrier": "asking the leader",

@@ -68,7 +68,7 @@ STUCK_READ_SECONDS = 1.0  # how long a current read on a stuck node waits to lea
 RETRY_SECONDS = 0.05
 STOPPED = -1
 NOT_SENT = "the write was not sent"
-NOT_GRANTED = "the write lease was not granted"
+NOT_GRANTED = "the write lock was not granted"
 NOT_LOCKED = "the leader did not grant row locks"
 NOT_CONFIRMED = "the leader did not confirm a read"
 

@@ -94,7 +94,7 @@ _OF_THIS_NODE: Mapping[str, Callable[[str], Error]] = {
 
 def locked(holder: str, busy: object = None) -> LeaseTimeout:
     """Return the error for a write lease that was not granted in time."""
-    return LeaseTimeout(f"database is locked: the write lease is held by {holder}{_busy_with(busy)}")
+    return LeaseTimeout(f"database is locked: the write lock is held by {holder}{_busy_with(busy)}")
 
 
 def unavailable(

@@ -662,7 +662,7 @@ class HostedNode(Calls):
         ):
             self._lease_queue.revoke(
                 write_lock,
-                f"it was idle for {now - write_lock.timer.used:.1f} s while others waited for the write lease",
+                f"it was idle for {now - write_lock.timer.used:.1f} s while others waited for the write lock",
             )
 
     # The apply thread ---------------------------------------------------------------------------------------

@@ -217,7 +217,7 @@ def _atomic_requests(alias: str, settings_dict: Mapping[str, Any], configuration
         yield checks.Warning(
             f'DATABASES["{alias}"] has ATOMIC_REQUESTS and OPTIONS["transaction_mode"] = '
             f'"{configuration.transaction_mode}": every request, even one that only reads, waits for the cluster\'s '
-            "write lease and holds it until the request ends.",
+            "write lock and holds it until the request ends.",
             hint='Replace "transaction_mode" by "isolation_level": "read committed", which locks rows as PostgreSQL '
             "does. In any other mode, a request can fail with a conflict after it has taken a payment.",
             id="raftsqlite.W008",

@@ -99,7 +99,7 @@ def test_the_page_shows_the_node_and_its_group(people: dict[str, Client]) -> Non
     text = text_of(response)
     for wanted in (
         "localhost",
-        "Write lease",
+        "Write lock",
         "Commit latency",
         "Writes per second",
         "Last backup",

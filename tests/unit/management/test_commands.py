@@ -280,7 +280,7 @@ def test_status_is_an_aligned_table_of_the_node_and_its_members() -> None:
         f"digest         {'d' * 64}",
         "protocol       2",
         "host           process 4711, 2 attached",
-        "write lease    free",
+        "write lock     free",
         "",
         "member          role    reachable  applied  lag  version  digest  voter",
         "127.0.0.1:7101  leader  yes        90       0    78       ?       yes",

@@ -293,7 +293,7 @@ def test_a_rollback_leaves_the_file_and_the_upload_needs_no_write_lock_in_the_si
     from ledger.models import Event
 
     with transaction.atomic():
-        Event.objects.create(text="holds the write lease")
+        Event.objects.create(text="holds the write lock")
         storage.save("a", ContentFile(DATA))
         transaction.set_rollback(True)
     assert content(storage, "a") == DATA

@@ -132,7 +132,7 @@ class Maintenance:
         self._rest(min(monotonic() - self._rested, BRIEF_SECONDS / 5))
         deadline = monotonic() + COUNT_SECONDS
         while any(
-            each["seconds"] >= BRIEF_SECONDS and each["state"] in {"running", "idle, with the write lease"}
+            each["seconds"] >= BRIEF_SECONDS and each["state"] in {"running", "idle, with the write lock"}
             for each in self._node.status()["transactions"]
         ):
             if monotonic() >= deadline:

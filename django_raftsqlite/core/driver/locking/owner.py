@@ -509,7 +509,7 @@ def _owner_name(transaction: str) -> str:
 
 
 def _deferred(call: LockCall, answer: LockAnswer) -> LeaseTimeout:
-    why = f"the write lease is held by {answer.text}" if answer.text else "the leader has not granted row locks yet"
+    why = f"the write lock is held by {answer.text}" if answer.text else "the leader has not granted row locks yet"
     return LeaseTimeout(f"database is locked{' (NOWAIT)' * (call.action is Action.NOWAIT)}: {why}")
 
 

@@ -279,7 +279,7 @@ class LeaseRunner:
         with self._committed_state() as committed:
             self._writing.note_state(committed)
             if locks.flushed_floor > self.applied and read_base(committed.reader) != write_set.base:
-                raise rolled_back("it lost the write lease, and another writer may have changed its rows")
+                raise rolled_back("it lost the write lock, and another writer may have changed its rows")
             highest = write_set.complete(committed if knows_tables else None)
         locks.report_ids(highest)
 

@@ -87,7 +87,7 @@ class LeaseClient:
                     author=author,
                 )
             if monotonic() >= deadline:
-                raise LeaseTimeout("database is locked: the transaction repeatedly lost the write lease")
+                raise LeaseTimeout("database is locked: the transaction repeatedly lost the write lock")
 
     def confirm_failure(self, session: WriteSession, sql: str, error: StatementError) -> None:
         """Raise Moved or LeaseLost if a write may have failed only because this node lacks a change of the schema.
@@ -143,4 +143,4 @@ class LeaseClient:
 
 def not_in_time(error: Exception) -> TransactionConflict:
     """Return the error for a transaction that has lost the write lease for good."""
-    return rolled_back(f"it lost the write lease ({error}) and did not get it back in time")
+    return rolled_back(f"it lost the write lock ({error}) and did not get it back in time")

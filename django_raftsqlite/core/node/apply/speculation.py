@@ -95,7 +95,7 @@ class WriterArbiter:
             if self._write_lock is not None:
                 if self._write_lock is not write_lock:
                     self._write_lock.lost = (
-                        self._write_lock.lost or "another transaction of this node got the write lease"
+                        self._write_lock.lost or "another transaction of this node got the write lock"
                     )
                 self._roll_back()
             self._write_lock = write_lock

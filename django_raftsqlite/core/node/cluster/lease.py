@@ -107,10 +107,10 @@ class WriteLockRequest(Latch[int | RequestRefused]):
         if self.committing:
             return "committing"
         if not self.decided:
-            return "waiting for the write lease"
+            return "waiting for the write lock"
         if self.lost is not None:
-            return "idle, without the write lease"
-        return "running" if self.timer.busy else "idle, with the write lease"
+            return "idle, without the write lock"
+        return "running" if self.timer.busy else "idle, with the write lock"
 
     @property
     def latest(self) -> str:
@@ -234,7 +234,7 @@ class LeaseQueue:
         with self._mutex:
             if write_lock.nowait and (self._holder is not None or self._waiting):
                 first = self._holder or self._waiting[0]
-                raise LeaseTimeout(f"database is locked (NOWAIT): the write lease is held by {first}")
+                raise LeaseTimeout(f"database is locked (NOWAIT): the write lock is held by {first}")
             insort(self._waiting, write_lock, key=attrgetter("place"))
             self._next()
 

@@ -154,7 +154,7 @@ class Sequencer:
         if write.request in self.known:
             return None
         if self.holder is not None and self.holder.id != lease and not again:
-            return Refusal(write.source, write.request, "conflict", f"the write lease went to {self.holder.who}")
+            return Refusal(write.source, write.request, "conflict", f"the write lock went to {self.holder.who}")
         self.known[write.request] = len(write.item.payload)
         self._commits.append(write)
         return None
@@ -381,9 +381,9 @@ class Sequencer:
 
     def _nowait(self, lease: Lease) -> Refusal:
         who = (
-            "other transactions are waiting for the write lease"
+            "other transactions are waiting for the write lock"
             if self.holder is None
-            else f"the write lease is held by {self.holder.who}"
+            else f"the write lock is held by {self.holder.who}"
         )
         return Refusal(lease.source, lease.id, "locked", f"database is locked (NOWAIT): {who}")
 
@@ -391,5 +391,5 @@ class Sequencer:
         if self.holder is None or blocked is not None:
             text = blocked or "the leader is still committing and applying earlier writes"
             return Refusal(write.source, write.request, "slow", text)
-        text = f"database is locked: the write lease is held by {self.holder.who}"
+        text = f"database is locked: the write lock is held by {self.holder.who}"
         return Refusal(write.source, write.request, "locked", text)

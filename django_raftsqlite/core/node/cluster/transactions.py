@@ -148,7 +148,7 @@ def _state(wait: Wait | None) -> str:
     if wait is None:
         return "idle, with row locks"
     if not wait.holder:
-        return "waiting for the write lease"
+        return "waiting for the write lock"
     return f"waiting for a row of {wait.holder} ({describe_key(wait.table, wait.key)})"
 
 

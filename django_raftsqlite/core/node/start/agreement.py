@@ -140,7 +140,7 @@ def _of_cluster_names(here: Hello, there: Hello) -> Iterator[Mismatch]:
 def _of_sqlite(here: Hello, there: Hello) -> Iterator[Mismatch]:
     """Yield the first difference of the two SQLites, which explains the others."""
     fatal = not any(side.facts.get(REFERENCE) for side in (here, there))
-    advice = "install the same wheel of apsw on both, until the cluster has chosen its SQLite: " * fatal
+    advice = "to start a new cluster, install the same wheel of apsw on all its founders, and restart them: " * fatal
     for name in sorted(_OF_SQLITE & here.facts.keys() & there.facts.keys()):
         ours, theirs = (set(side.facts[name].split()) for side in (here, there))
         if ours != theirs:

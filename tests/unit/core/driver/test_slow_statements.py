@@ -93,7 +93,7 @@ def test_it_says_what_a_statement_waited_for(
     delay(monkeypatch, node, "begin", watch, 3.0)
     connection.execute("BEGIN")
     connection.execute("INSERT INTO t VALUES (2)")
-    assert watch.lines() == ["3.00 s (3.00 s waiting for the write lease): INSERT INTO t VALUES (2)"]
+    assert watch.lines() == ["3.00 s (3.00 s waiting for the write lock): INSERT INTO t VALUES (2)"]
     transaction = connection._executor.transaction
     assert transaction is not None
     delay(monkeypatch, transaction.session._target, "commit", watch, 2.0)  # type: ignore[union-attr]

@@ -48,7 +48,7 @@ def test_another_python_is_told() -> None:
     ]
 
 
-ADVICE = "install the same wheel of apsw on both, until the cluster has chosen its SQLite: "
+ADVICE = "to start a new cluster, install the same wheel of apsw on all its founders, and restart them: "
 
 
 @pytest.mark.parametrize("fact", ["sqlite", "architecture", "sqlite build", "sqlite limits", "sqlite settings"])
