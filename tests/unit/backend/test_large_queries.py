@@ -113,7 +113,7 @@ def test_floats_and_blobs_beyond_the_last_parameter_keep_their_values(monkeypatc
     values = (0.1, -0.0, 1.0, 5e-324, 1.7976931348623157e308, b"", b"\0'", *floats)
     sql, remaining = literals.with_literals(f"SELECT {', '.join('?' * len(values))}", values)
     assert not remaining
-    assert repr(connection.cursor().execute(sql).fetchone()) == repr(values)
+    assert repr(connection.cursor().execute(f"{sql} /* sqlite */").fetchone()) == repr(values)
 
 
 @pytest.mark.parametrize(

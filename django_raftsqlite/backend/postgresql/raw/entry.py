@@ -181,8 +181,12 @@ def _prepared(
     def find(table: str) -> Columns:
         if ((columns := given.get(table) or registry.columns(table)) and not is_ordered) or is_stored:
             return columns
-        definitions[table] = local_definition(connection, table)
-        return stored_columns(connection, table, definitions[table], registry.columns)
+        definition = local_definition(connection, table)
+        # A query relies on a table that matches its model, as the ORM does. A write looks at it each time.
+        if columns and [each[0] for each in definition] == list(columns) and not traits(sql).dml:
+            return columns
+        definitions[table] = definition
+        return stored_columns(connection, table, definition, registry.columns)
 
     collates = bool(connection.collation) and not is_stored
     zone = None if is_stored else connection.timezone_name

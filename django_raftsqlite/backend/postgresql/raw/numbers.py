@@ -21,6 +21,8 @@ LARGEST_PARAMETER: Final = 2**62
 _LARGEST_COUNTER: Final = 2**61
 """The size that no automatic id reaches, and no counter of a recursive query."""
 _OVERFLOW: Final = 2**63
+_MOST_CHECKS: Final = 16
+"""A longer computation has only its result checked, since SQLite limits the depth of an expression."""
 _JOINING: Final = frozenset(("||", "->", "->>"))
 
 
@@ -43,7 +45,7 @@ def overflowing(chain: Node, scope: Scope) -> list[Node]:
     found: list[Node] = []
     if scope.kinds(chain) <= {"integer", "duration"} and not any(each.word in _JOINING for each in chain.parts):
         _size_of_chain(chain, scope, frozenset(), found)
-    return found
+    return found if len(found) <= _MOST_CHECKS else found[-1:]
 
 
 def _size_of_chain(chain: Node, scope: Scope, seen: frozenset[Node], found: list[Node]) -> int:
