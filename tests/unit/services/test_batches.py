@@ -312,7 +312,7 @@ def test_parameters_may_be_reused_once_they_are_handed_over() -> None:
 
 @pytest.mark.parametrize("kind", [memoryview, lambda buffer: buffer])
 def test_a_buffer_may_be_reused_once_it_is_handed_over(kind: Any) -> None:
-    buffer, sql = bytearray(b"a"), INSERT.replace("%s", "CAST(%s AS TEXT)", 1)
+    buffer, sql = bytearray(b"a"), INSERT.replace("%s", "CAST(%s AS TEXT) /* sqlite */", 1)
     with transaction.atomic():
         batches.send([(sql, (kind(buffer), 0))])
         buffer[0] = ord("b")
