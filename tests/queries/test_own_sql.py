@@ -235,3 +235,12 @@ def test_siblings_by_one_signed_integer_get_a_second_field(databases):
     assert order_of("n") == order_of(["n"]) == ["n", "pk"]
     for kept in ("-n", "price", ["n", "price"], [F("n").asc()]):
         assert order_of(kept) == kept
+
+
+def test_a_trees_path_in_double_quotes_stays_a_string(databases):
+    def ask():
+        quote = "'" if connection.vendor == "postgresql" else '"'
+        condition = f"%s = {quote}\x1f3\x1f{quote}"
+        return [articles().extra(where=[condition], params=["\x1f3\x1f"]).count()]
+
+    assert databases.same(ask, Article).error is None

@@ -9,6 +9,8 @@ from django.db.models.functions import Cast
 
 RIGHT_WITHOUT_AS_SQLITE: Final = frozenset({"tree_queries.compiler.TreeArrayContains"})
 """The classes whose ``as_sql()`` is written for SQLite, and computes what their ``as_postgresql()`` does."""
+TREE_SEPARATOR: Final = "\x1f"
+"""Marks the strings that older releases of django-tree-queries put in double quotes for SQLite. No name has it."""
 
 
 def as_djangos(node: Any) -> Any:

@@ -15,6 +15,7 @@ from ...functions.collation import EN_US
 from ...raw_refusal import refused
 from ..expressions.now import CLOCKS, now_sql
 from ..expressions.types import column_field
+from ..tried_packages import TREE_SEPARATOR
 from . import functions, numbers
 from .functions import DATE, FLOAT, FRACTION, INTEGER, WHOLE
 from .numbers import DIVISOR, is_float
@@ -407,7 +408,8 @@ class Review:
     def _quoted(self, node: Node, scope: Scope) -> None:
         """Write an unknown name in the quotes that SQLite never takes for those of a string."""
         is_known = scope.is_source(node) or any(scope.meanings(node)) or node.text in scope.aliases
-        if self._is_query and self._zone and not is_known:
+        is_tree_path = TREE_SEPARATOR in node.text
+        if self._is_query and self._zone and not (is_known or is_tree_path):
             name = self._sql[node.start + 1 : node.end - 1].replace('""', '"').replace("`", "``")
             self.edits.append((node.start, node.end, f"`{name}`"))
 
