@@ -17,7 +17,7 @@ from .numbers import LARGEST_PARAMETER, has_no_float, is_long
 from .scopes import kind_of
 from .values import NO_USE, Use, spelled
 
-_PLAIN: Final = frozenset((str, float, bytes, bool, NoneType))
+_PLAIN: Final[frozenset[type]] = frozenset((str, float, bytes, bool, NoneType))
 _NUMBERS: Final = frozenset(("integer", "float", "numeric"))
 
 
