@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import runpy
 import sys
 from pathlib import Path
@@ -15,6 +16,7 @@ from django.apps import apps
 from django.db.models import CharField, UUIDField
 from django.test import override_settings
 
+from django_raftsqlite import dbapi
 from django_raftsqlite.ops.checks import packages
 from django_raftsqlite.ops.copying import watson
 from django_raftsqlite.ops.copying.engines import Postgresql, Sqlite
@@ -35,6 +37,7 @@ NEED_CODE = ("django-prometheus", "opentelemetry-instrumentation-psycopg")
 def reported(package: Package, monkeypatch: pytest.MonkeyPatch, **configurations: Any) -> list[Any]:
     """Return the check's messages about a package, in a project that uses it and GroupCache."""
     monkeypatch.setattr(apps, "is_installed", lambda name: bool(name) and name == package.app)
+    monkeypatch.setattr(dbapi, "connect", inspect.unwrap(dbapi.connect))  # a test of the manual may have traced it
     for module in package.modules[:1]:
         monkeypatch.setitem(sys.modules, module, SimpleNamespace())
     with override_settings(CACHES={"default": {"BACKEND": "django_raftsqlite.cache.GroupCache"}}):
