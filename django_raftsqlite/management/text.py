@@ -66,9 +66,9 @@ def render_overview(clusters: Mapping[str, NodeStatus], now: float) -> str:
     placement = [f"{label}: {text}" for label, text in _placement(first)] if _is_ranked(first) else []
     placement += [f"The {label} {text}" for label, text in _promotions(first)]
     placement += [
-        f"The {label}{f' of {alias}' if len(clusters) > 1 else ''} was {text}."
+        f"The write lock{f' of {alias}' if len(clusters) > 1 else ''} was {text}."
         for alias, status in clusters.items()
-        for label, text in _write_lock(status)
+        for text in _use_of_write_lock(status)
         if status is first or status["write_lock"]["waiting"] or status["write_lock"]["held"] >= NOTABLE_SHARE
     ]
     return "\n".join(
@@ -111,7 +111,7 @@ def _basics(alias: str, status: NodeStatus) -> list[tuple[str, object]]:
         ("digest", status["digest"]),
         ("protocol", _protocol(status["protocol"])),
         ("host", f"process {host.get('pid')}" + (f", {len(attached)} attached" if attached else "") + _shy(host)),
-        ("write lock", "; ".join(_write_lock(status))),
+        ("write lock", "; ".join([status.get("lease") or "free", *_use_of_write_lock(status)])),
     ]
 
 
@@ -157,14 +157,15 @@ def _troubles(status: NodeStatus) -> Iterable[tuple[str, str]]:
         yield "DIFFERS", reason
 
 
-def _write_lock(status: NodeStatus) -> Iterable[str]:
-    yield status.get("lease") or "free"
-    if lock := status.get("write_lock"):
-        yield f"held for {100 * lock['held']:.0f} % of the last minute"
-        if (most := lock["most_awaited"]) is not None:
-            whom = f"transaction {most['transaction']}" if most["transaction"] else "the lock"
-            table = f", on the table {most['table']}" if most["table"] else ""
-            yield f"{most['waiting']} of {lock['waiting']} waiting writers wait for {whom}{table}"
+def _use_of_write_lock(status: NodeStatus) -> Iterable[str]:
+    if not (lock := status.get("write_lock")):
+        return
+    text = f"held for {100 * lock['held']:.0f} % of the last minute"
+    if (most := lock["most_awaited"]) is not None:
+        whom = f"transaction {most['transaction']}" if most["transaction"] else "the lock"
+        table = f", on the table {most['table']}" if most["table"] else ""
+        text += f"; {most['waiting']} of {lock['waiting']} waiting writers wait for {whom}{table}"
+    yield text
 
 
 def _is_ranked(status: NodeStatus) -> bool:
