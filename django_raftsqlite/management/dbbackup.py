@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import IO
 from zipfile import BadZipFile, ZipFile
@@ -15,7 +16,9 @@ from ..backend.configuration import configure
 from ..core.node.api import NodeConfig
 from ..ops.backups.manifest import SUFFIX
 from ..ops.backups.places import Folder
+from ..ops.backups.restoring import catch_up
 from ..ops.backups.taking import BackupFailed, scratch_folder, take_for_another_program
+from .backup.backups import backup_errors
 
 __all__ = ["Connector"]
 
@@ -36,7 +39,7 @@ class Connector(BaseDBConnector):
     def _create_dump(self) -> IO[bytes]:
         self._refuse_a_part()
         config = self._config
-        with scratch_folder(config) as folder:
+        with _scratch(config) as folder:
             try:
                 take_for_another_program(self.database_name, config, Folder(folder, config.mode), _DATA)
             except BackupFailed as error:
@@ -50,7 +53,7 @@ class Connector(BaseDBConnector):
 
     def _restore_dump(self, dump: IO[bytes]) -> None:
         self._refuse_a_part()
-        with scratch_folder(self._config) as folder:
+        with _scratch(self._config) as folder:
             _unpack(dump, folder)
             # dbrestore has asked for confirmation.
             call_command("raft", "restore", str(folder / _DATA), "--yes", "--database", self.database_name)
@@ -69,6 +72,14 @@ class Connector(BaseDBConnector):
         for names, is_given in options.items():
             if is_given:
                 raise CommandError(f"a backup and a restore cover all of {self.database_name}: leave out {names}")
+
+
+def _scratch(config: NodeConfig) -> AbstractContextManager[Path]:
+    """Provide a temporary folder within the node's. A new machine has that only once its node has started."""
+    if not config.folder.is_dir():
+        with backup_errors():
+            catch_up(config, config.timeout)
+    return scratch_folder(config)
 
 
 def _unpack(dump: IO[bytes], folder: Path) -> None:

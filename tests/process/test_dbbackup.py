@@ -62,6 +62,13 @@ def test_a_restore_brings_back_exactly_the_rows_of_the_backup_and_gives_out_no_i
     assert "'last_backup': None" in last, "nobody here knows whether the dump has reached its storage"
 
 
+def test_a_machine_without_a_database_restores_a_backup(site: Site) -> None:
+    site.manage("dbbackup")
+    site.use("new_machine", 'DATABASES["default"]["NAME"] = "new.sqlite3"')
+    site.manage("dbrestore", "--noinput")
+    assert site.shell(NOTES) == str([(1, False, 123456), (2, True, 123456)])
+
+
 def test_a_part_of_the_database_and_a_wrong_file_are_refused_and_change_nothing(site: Site) -> None:
     site.manage("dbbackup", "--output-path", "whole.zip")
     site.write({"other.zip": "[]"})

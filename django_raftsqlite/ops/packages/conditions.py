@@ -8,6 +8,7 @@ from django.conf import settings
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from ... import dbapi
+from ...backend.nodes import aliases_and_mirrors
 
 
 def never(_aliases: Sequence[str]) -> bool:
@@ -23,12 +24,13 @@ def cachalot_is_on(aliases: Sequence[str]) -> bool:
 
 
 def dbbackup_has_connector(aliases: Sequence[str]) -> bool:
-    """Return whether each alias has our connector, or one of the project's own."""
+    """Return whether each alias has our connector, or one of the project's own. dbbackup asks no router."""
+    covered = set(aliases_and_mirrors()).intersection(getattr(settings, "DBBACKUP_DATABASES", connections))
     by_alias = getattr(settings, "DBBACKUP_CONNECTORS", {})
     by_engine = getattr(settings, "DBBACKUP_CONNECTOR_MAPPING", {})
     chosen = (
         by_alias.get(alias, {}).get("CONNECTOR") or by_engine.get(connections.settings[alias]["ENGINE"])
-        for alias in aliases
+        for alias in covered.union(aliases)
     )
     return all(each and not each.startswith("dbbackup.") for each in chosen)
 

@@ -88,7 +88,7 @@ _CACHALOT: Final = Fault(
 )
 _DBBACKUP: Final = Fault(
     "Its own connectors do not know this backend, and its fallback can leave rows out of a backup.",
-    "Choose our connector, and no other in DBBACKUP_CONNECTORS. If ENGINE names a subclass, that name is the key.",
+    "Choose our connector, and no other in DBBACKUP_CONNECTORS. A subclass in ENGINE needs a key of its own.",
     'DBBACKUP_CONNECTOR_MAPPING = {"django_raftsqlite": "django_raftsqlite.management.dbbackup.Connector"}',
     conditions.dbbackup_has_connector,
     in_both_setups=True,
@@ -148,7 +148,13 @@ PACKAGES: Final = (
     Package("django-allauth", "65.25.0", "allauth"),
     Package("django-auditlog", "3.4.3", "auditlog", note="`auditlogflush` refuses `--truncate`, and works without."),
     Package("django-axes", "9.1.1", "axes"),
-    Package("django-cachalot", "2.9.1", "cachalot", fault=_CACHALOT),
+    Package(
+        "django-cachalot",
+        "2.9.1",
+        "cachalot",
+        note="It misses the writes of `later` and `batches`. List their tables in `CACHALOT_UNCACHABLE_TABLES`.",
+        fault=_CACHALOT,
+    ),
     Package("django-cacheops", "7.2", "cacheops", note="It still needs Redis."),
     Package("django-celery-beat", "2.9.0", "django_celery_beat"),
     Package("django-celery-results", "2.6.0", "django_celery_results"),

@@ -13,6 +13,7 @@ from uuid import UUID
 
 import pytest
 from django.apps import apps
+from django.db import connections
 from django.db.models import CharField, UUIDField
 from django.test import override_settings
 
@@ -20,6 +21,7 @@ from django_raftsqlite import dbapi
 from django_raftsqlite.ops.checks import packages
 from django_raftsqlite.ops.copying import watson
 from django_raftsqlite.ops.copying.engines import Postgresql, Sqlite
+from django_raftsqlite.ops.packages import conditions
 from django_raftsqlite.ops.packages.table import PACKAGES, Package, Result
 from tests.django_suite import orm_packages
 from tests.packages.trials import all_trials
@@ -82,6 +84,19 @@ def test_no_search_backend_of_wagtail_may_guess(guessing: str, monkeypatch: Any)
     for backends, count in (({"default": server}, 0), ({"default": server, "spare": {"BACKEND": guessing}}, 1)):
         with override_settings(WAGTAILSEARCH_BACKENDS=backends):
             assert len(reported(ROWS["wagtail"], monkeypatch, default=POSTGRESQL)) == count
+
+
+def test_each_alias_that_dbbackup_covers_needs_the_connector(monkeypatch: Any) -> None:
+    monkeypatch.setattr(conditions, "aliases_and_mirrors", lambda: ["default", "shard"])
+    monkeypatch.setitem(connections.settings, "shard", {"ENGINE": "django_raftsqlite"})
+    ours = {"CONNECTOR": "django_raftsqlite.management.dbbackup.Connector"}
+    for chosen, count in (
+        ({"DBBACKUP_CONNECTORS": {"default": ours}}, 1),
+        ({"DBBACKUP_CONNECTORS": {"default": ours}, "DBBACKUP_DATABASES": ["default"]}, 0),
+        ({"DBBACKUP_CONNECTORS": {"default": ours, "shard": ours}}, 0),
+    ):
+        with override_settings(**chosen):
+            assert len(reported(ROWS["django-dbbackup"], monkeypatch, default=SQLITE)) == count
 
 
 def test_a_copy_respells_only_the_keys_that_watson_takes_for_uuids(monkeypatch: Any) -> None:
