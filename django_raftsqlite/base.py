@@ -176,7 +176,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         configuration: Configuration = conn_params["configuration"]
         refuse_silent_faults(self.alias, self.settings_dict, configuration)
         self.__dict__.setdefault("transaction_mode", configuration.transaction_mode)  # spares it another look
-        usage = AliasUsage(self.alias, configuration.reads, configuration.node)
+        usage = AliasUsage(self.alias, configuration.reads, configuration.node, configuration.original)
         committed: Callable[[], None] = usage.committed
         if self.compatibility == "postgresql":
             # Other aliases need none of it.

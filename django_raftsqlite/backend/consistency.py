@@ -89,9 +89,9 @@ class reads:
         self._seen = None if session is None else self._decoded(session)
 
     def _decoded(self, token: str) -> Mapping[str, SeenState]:
-        from .tokens import decode  # noqa: PLC0415 - needs settings
+        from .tokens import decode, with_mirrors  # noqa: PLC0415 - needs settings
 
-        seen = decode(token)
+        seen = with_mirrors(decode(token))
         if self.using is not None and self.using not in seen:
             raise ValueError(
                 f"reads(session=..., using={self.using!r}): the token belongs to database {listed(seen)}."
@@ -200,10 +200,14 @@ before_read: list[Callable[[str, Level], None]] = []
 
 
 class AliasUsage:
-    """Gives a connection its read level, and records its writes. ``default`` is the level from the settings."""
+    """Gives a connection its read level, and records its writes. ``default`` is the level from the settings.
 
-    def __init__(self, alias: str, default: Freshness, node: NodeConfig) -> None:
+    A read-only alias has its own level, but tokens and the cache know its database as ``original``.
+    """
+
+    def __init__(self, alias: str, default: Freshness, node: NodeConfig, original: str | None = None) -> None:
         self._alias = alias
+        self._database = original or alias
         self._default = default if default.level != "local" else LOCAL
         self._node = node
         self._max_staleness = default.max_staleness
@@ -221,7 +225,7 @@ class AliasUsage:
 
     def freshness(self, *, by_name: bool = False) -> Freshness:
         """Return the freshness that a read requires in the current context. :meth:`level` explains ``by_name``."""
-        alias = self._alias
+        alias = self._database
         session = _session.get()
         setting = self._setting(by_name)
         if session is not None:
@@ -242,15 +246,15 @@ class AliasUsage:
     def committed(self) -> None:
         """Record that a write was, or may have been, committed."""
         note_commit()
-        used_databases[self._alias] = self._node
+        used_databases[self._database] = self._node
         self.wrote()
 
     def wrote(self) -> None:
         """Record a write that this request's user must see on every node."""
         session = _session.get()
         if session is not None:
-            session.used.setdefault(self._alias, self._node)
-            session.wrote.add(self._alias)
+            session.used.setdefault(self._database, self._node)
+            session.wrote.add(self._database)
 
 
 def _require_alias(alias: str) -> None:

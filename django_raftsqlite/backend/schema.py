@@ -87,12 +87,17 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
         except BaseException:
             self.written.close()
             raise
-        self.connection.connection.keep_turn()
         self._wrappers: list[Any] = [Skipper(self)] if self.skips_foreign_sql else []
         self._wrappers += [partial(each, self) for each in (replacing_kept, with_sequences, dropping_columns)]
         self._wrappers += [partial(keeping_watches, self), partial(cascading, self)]
         self._wrappers += [] if self.atomic_migration else [self._checking_first]
         self.connection.execute_wrappers += self._wrappers
+        try:
+            with self.connection.wrap_database_errors:
+                self.connection.connection.keep_turn()
+        except BaseException as error:
+            self.__exit__(type(error), error, error.__traceback__)
+            raise
         return self
 
     def __exit__(self, exc_type, exc_value, traceback):

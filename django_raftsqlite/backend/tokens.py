@@ -13,9 +13,9 @@ from ..core.driver.freshness import SeenState
 from ..core.node.api import NodeConfig
 from ..core.node.registry import open_node
 from ..core.sqlite.tables import read_base
-from .nodes import node_of
+from .nodes import aliases_and_mirrors, node_of, original
 
-__all__ = ["SALT", "committed", "decode", "encode", "session_token"]
+__all__ = ["SALT", "committed", "decode", "encode", "session_token", "with_mirrors"]
 
 SALT = "django_raftsqlite.session"
 
@@ -30,7 +30,8 @@ def session_token(using: str = DEFAULT_DB_ALIAS) -> str:
     Raises ValueError for an alias of another backend.
     """
     with connections[using].wrap_database_errors:
-        return encode({using: committed(node_of(using).config)})
+        state = committed(node_of(using).config)
+    return encode({original(using) or using: state})
 
 
 def committed(config: NodeConfig) -> SeenState:
@@ -53,3 +54,9 @@ def decode(token: str) -> dict[str, SeenState]:
     except BadSignature as error:
         raise ValueError("the session token was not signed by this project, or was altered") from error
     return {alias: SeenState(urlsafe_b64decode(lineage), int(version)) for alias, (lineage, version) in value.items()}
+
+
+def with_mirrors(seen: Mapping[str, SeenState]) -> dict[str, SeenState]:
+    """Return a token's states, and the same for the read-only aliases of its databases."""
+    originals = {alias: original(alias) for alias in aliases_and_mirrors()}
+    return {**seen, **{alias: seen[each] for alias, each in originals.items() if each and each in seen}}

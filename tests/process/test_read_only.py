@@ -68,6 +68,11 @@ for name, attempt in {**in_both, "batch": lambda: batches.execute([DELETE], usin
         raise AssertionError(f"{name} was not refused")
 batches.flush()
 
+try:
+    connections["reports"].schema_editor().__enter__()
+except OperationalError:
+    assert not connections["reports"].in_atomic_block
+
 with transaction.atomic("reports"), transaction.atomic("reports"):
     assert groups.count() == 1
     Group.objects.create(name="c")  # which would wait for a transaction that held the write lock
@@ -76,6 +81,47 @@ try:
     connections["default"].cursor().execute("PRAGMA query_only = ON")
 except NotSupportedError:
     print([group.name for group in groups.order_by("name")], cursor.execute("PRAGMA query_only").fetchall())
+"""
+TOKENS = """
+from django.db import connections
+from django.http import HttpResponse
+from django.test import RequestFactory
+from django_raftsqlite import reads, session_token
+from django_raftsqlite.backend.tokens import decode, encode
+from django_raftsqlite.core.node.process import ProcessNode
+from django_raftsqlite.middleware import SessionConsistencyMiddleware
+
+awaited = []
+ProcessNode.reach = lambda node, lineage, version, timeout: awaited.append(version) or True
+
+def view(request):
+    return HttpResponse(Group.objects.using("reports").count())
+
+for issuer in connections:
+    ((alias, state),) = decode(session_token(issuer)).items()
+    state.version = 1000  # a write of another machine, which this node has yet to apply
+    token = encode({alias: state})
+    response = SessionConsistencyMiddleware(view)(RequestFactory().get("/", headers={"Raftsqlite-Session": token}))
+    assert "Cookie" in response.get("Vary", ""), "a shared cache could mix the users"
+    for using in (None, *connections):
+        with reads("local", using="reports"), reads(session=token, using=using):
+            Group.objects.using(using or "reports").count()
+print(awaited)
+"""
+RESTORE = """
+from django.core.cache import cache
+from django.core.management import call_command
+from django.db import connections
+
+def content_type():
+    return ContentType.objects.db_manager("reports").get_by_natural_key("a", "b").pk
+
+ContentType.objects.create(pk=100, app_label="a", model="b")
+call_command("raft", "backup", "backup.sqlite3", "--database", "default", verbosity=0)
+ContentType.objects.filter(pk=100).update(id=200)
+cache.set("before", content_type())
+call_command("raft", "restore", "backup.sqlite3", "--yes", "--database", "default", verbosity=0)
+print(content_type(), connections["cache"].cursor().execute("SELECT alias FROM raftsqlite_cache_marks").fetchall())
 """
 TESTS = """
 from django.contrib.auth.models import Group
@@ -118,6 +164,18 @@ def test_commands_change_nothing_through_it_and_count_its_database_once(site: Si
     assert "reports" not in site.manage("raft", "backup", "backup.sqlite3").with_stderr
     refused = site.manage("raft", "restore", "backup.sqlite3", "--yes", "--database", "reports", status=1)
     assert "write --database default" in refused.stderr
+
+
+def test_a_token_of_either_alias_makes_the_reads_of_both_wait(site: Site) -> None:
+    site.use("weak", 'DATABASES["reports"]["OPTIONS"]["reads"] = "session"')
+    site.manage("migrate")
+    assert site.shell(TOKENS) == str([1000] * 8)
+
+
+def test_caches_take_both_aliases_for_one_database(site: Site) -> None:
+    site.use("cached", block("cache.md", "GroupCache"))
+    site.manage("migrate")
+    assert site.shell(RESTORE).endswith("100 [('default',)]")
 
 
 def test_an_option_that_contradicts_the_other_alias_is_an_error(site: Site) -> None:

@@ -51,6 +51,7 @@ class Configuration:
     round_decimals: bool = False
     collation: str | None = None
     read_only: bool = False
+    original: str | None = None
 
 
 def configure(
@@ -110,7 +111,7 @@ def _read_beside(given: Given, original: str, databases: Databases) -> Configura
         given.problem("E003", '["NAME"]', f"is that of {original!r}, whose settings are wrong:", str(error))
         return _read_own(Given(given.alias, {}))  # what it inherits would be reported twice
     inherit(given, original, databases[original])
-    return _read_connections(given, node)
+    return replace(_read_connections(given, node), original=original)
 
 
 def _read_own(given: Given) -> Configuration:

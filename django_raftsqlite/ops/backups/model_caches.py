@@ -13,6 +13,7 @@ from typing import Any
 
 from django.db import connections
 
+from ...backend.configuration.read_only import original_of
 from ...backend.consistency import used_databases
 from ...backend.gateway import Gateway
 from ...backend.gateway.connections import has_node, snapshot
@@ -56,11 +57,12 @@ def _checked(method: Callable[..., Any]) -> Callable[..., Any]:
 
 def _lineage(alias: str) -> bytes | None:
     """Return the lineage that a query would read, or None if this process reads no node under that alias."""
+    used = used_databases.get(alias) or used_databases.get(original_of(connections.settings.get(alias, {})) or alias)
     with suppress(Error):
-        if alias in used_databases and has_node(connection := connections[alias]):  # a thread may have replaced it
+        if used and has_node(connection := connections[alias]):  # a thread may have replaced it
             if seen := snapshot(connection):
                 return seen.lineage
             driver = connection.connection  # which finds the node much faster than its path does
-            node = Gateway.find(used_databases[alias]) if driver is None or driver.unusable else Gateway(driver.node)
+            node = Gateway.find(used) if driver is None or driver.unusable else Gateway(driver.node)
             return None if node is None else node.position().lineage
     return None
