@@ -135,7 +135,9 @@ class LeaseRunner:
         return write
 
     def _try_on(self, view: View, run: LockingStatement, *, writes: bool) -> None:
-        """Do a dry run. Raise NeedsSpeculation if it is slow, or a write that is not row-local."""
+        """Do a dry run. Raise NeedsSpeculation if it may be slow, or is a write that is not row-local."""
+        if view.names_foreign_code(run.statement.sql):
+            raise NeedsSpeculation  # the time limit is checked only after many calls of a function
         try:
             with TimeLimit(view.private.connection, VIEW_STATEMENT_SECONDS):
                 run.run(view.execute)

@@ -14,6 +14,7 @@ import apsw
 from ...common.interruptions import Condition
 from ...common.shortages import is_shortage
 from ..determinism.functions import Registrar
+from ..determinism.names import scan
 from ..entry import NewIds, Result, Statement
 from ..errors import convert_error
 from ..file.private_connection import PrivateConnection
@@ -85,6 +86,7 @@ class View:
         self.private = private
         self._pool = pool
         self._connection = private.connection
+        self._foreign = self._connection.registry.foreign
         self._judge = Judge(self._connection)
         self._pragmas = StatePragmas(self._connection, self._judge.forget)
         self._recorder = Recorder(self._connection)
@@ -132,6 +134,10 @@ class View:
             if self.private.is_full:
                 raise NoView from error
             raise converted from error
+
+    def names_foreign_code(self, sql: str) -> bool:
+        """Return whether a statement names a function, collation or module of the project or of an extension."""
+        return bool(self._foreign) and not self._foreign.isdisjoint(scan(sql).words)
 
     def mark(self) -> None:
         """Set the point to which :meth:`undo` returns."""

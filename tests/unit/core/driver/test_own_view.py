@@ -73,6 +73,13 @@ def test_a_slow_statement_moves_to_the_host_which_would_take_it_for_a_pause(site
     assert slow in on_host
 
 
+def test_a_call_of_the_projects_function_moves_to_the_host_since_no_time_limit_can_stop_it(site, on_host):
+    sql = "UPDATE item SET n = goes_on(n) WHERE id = 1"
+    begin(site, ADD, sql).commit()
+    assert sql in on_host
+    assert site.rows("SELECT n FROM item WHERE id IN (1, 4)") == [(1,), (7,)]
+
+
 def test_a_failed_write_and_a_rollback_to_a_savepoint_leave_nothing_behind(site):
     job = begin(site, ADD, "SAVEPOINT a")
     with pytest.raises(IntegrityError):
