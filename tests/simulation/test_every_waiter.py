@@ -5,6 +5,7 @@ from unittest import mock
 
 import pytest
 
+from django_raftsqlite.core.exceptions import IntegrityError, TransactionConflict
 from django_raftsqlite.core.sqlite import lock_modes
 from django_raftsqlite.core.sqlite.dry_run import touched_rows
 from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE
@@ -67,3 +68,37 @@ def test_a_transaction_passes_a_job_that_waits_for_its_table_if_queueing_would_b
         newcomer = hold(cluster, cluster.third, FIRST, 1.0, CREATE)
         job = cluster.begin(cluster.first, atomic(cluster, RENAME))
         assert results(cluster, newcomer, in_table, job) == [[101, 6], [5, 102], []]
+
+
+TAGS = (
+    "CREATE TABLE tag (id INTEGER PRIMARY KEY AUTOINCREMENT, name UNIQUE)",
+    "CREATE TABLE tagged (tag REFERENCES tag)",
+    "INSERT INTO tag (name) VALUES ('taken')",
+    "INSERT INTO tagged VALUES (1)",
+)
+NEW_TAG = "INSERT INTO tag (name) VALUES (NULL)"
+DUPLICATE = "INSERT INTO tag (name) VALUES ('taken')"
+"""A collision that probes the whole table. A foreign key fails the REPLACE that would find the other row."""
+
+
+def test_a_duplicate_that_probes_its_whole_table_fails_although_the_table_always_has_writers():
+    with scripted() as cluster:
+        cluster.do(cluster.first, atomic(cluster, *TAGS, mode="IMMEDIATE"))
+        for machine in cluster.machines:
+            keep_busy(cluster, machine, atomic(cluster, NEW_TAG, 0.6))
+            cluster.let_pass(0.2)
+        duplicate = cluster.begin(cluster.first, atomic(cluster, DUPLICATE))
+        cluster.let_pass(0.1)
+        assert cluster.do(cluster.third, atomic(cluster, NEW_TAG)).seconds < 0.1
+        cluster.wait(lambda: duplicate.over, 5.0, "the INSERT has failed")
+        assert isinstance(duplicate.result, IntegrityError)
+
+
+def test_a_deadlock_with_the_probe_of_a_whole_table_ends_although_others_go_on_committing():
+    with scripted() as cluster:
+        cluster.do(cluster.first, atomic(cluster, *TAGS, mode="IMMEDIATE"))
+        keep_busy(cluster, cluster.first, atomic(cluster, CREATE))
+        writer = cluster.begin(cluster.second, atomic(cluster, NEW_TAG, 0.3, FIRST))
+        duplicate = cluster.begin(cluster.third, atomic(cluster, FIRST, 0.6, DUPLICATE))
+        cluster.wait(lambda: writer.over and duplicate.over, 3.0, "the deadlock has ended")
+        assert isinstance(duplicate.result, TransactionConflict) and writer.result == [101]

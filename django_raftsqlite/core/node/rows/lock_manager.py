@@ -163,7 +163,7 @@ class LockManager:
 
     def _lock_in_order(self, holder: Holder, call: LockCall) -> None:
         for lock in islice(call.locks, holder.position, None):
-            if self._first_obstacle(holder, [lock]):
+            if self._first_obstacle(holder, [lock]) and not self.queues.has_outwaited(holder, lock):
                 had = call.locks[: holder.position]
                 written = map(self.table.floor if holder.has_waited else self.table.last_write, had)
                 if 0 < call.applied < max(written, default=0):
@@ -286,7 +286,7 @@ class LockManager:
                     writer = waiter if lock.mode & LOCKED else writer
                 self._advance(waiter)
         for waiter in sorted(queues.tables, key=lambda each: each not in queues.table_waits) if queues.tables else ():
-            if waiter not in queues.table_waits or not queues.blockers(waiter):
+            if not (queues.has_own_wait(waiter) and queues.blockers(waiter)):
                 self._advance(waiter)
 
     # ---- the write lease

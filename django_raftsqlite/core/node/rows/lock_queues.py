@@ -39,6 +39,7 @@ class LockQueues:
         self.tables: dict[Holder, None] = {}  # those that wait for a table, or behind such a wait
         self.deferred: dict[Holder, None] = {}  # until the write lease ends, or the leader has all reports
         self.table_waits: dict[Holder, TableWait] = {}  # those of `tables` that want to lock theirs
+        self.probes: dict[Holder, set[Holder]] = {}  # those that only probe theirs, with the writers that they met
 
     def add(self, holder: Holder, wanted: RowLock | None, queue: dict[Holder, None], now: float) -> bool:
         """Move a holder to the end of a queue. Return False if it is in that queue already."""
@@ -53,12 +54,14 @@ class LockQueues:
 
     def add_for(self, holder: Holder, lock: RowLock, now: float) -> bool:
         """Queue a holder for a lock that others have. Return False if it goes on waiting for the same table."""
-        if holder.wanted == lock and holder in self.table_waits:
+        if holder.wanted == lock and self.has_own_wait(holder):
             return False
         self.remove(holder)
         holder.has_waited = holder.is_wanted = True  # others may queue behind it
         if lock.key == WHOLE and lock.mode & LOCKED:
             self.table_waits[holder] = TableWait(now, BLOCKING_SECONDS)
+        elif lock.key == WHOLE:
+            self.probes[holder] = set(self._table.blockers(lock, holder))
         return self.add(holder, lock, self.tables if lock.key == WHOLE else self.rows.setdefault(lock[:2], {}), now)
 
     def remove(self, holder: Holder) -> None:
@@ -68,10 +71,19 @@ class LockQueues:
             row, holder.wanted = holder.wanted[:2], None
             self.tables.pop(holder, None)
             self.table_waits.pop(holder, None)
+            self.probes.pop(holder, None)
             if (queue := self.rows.get(row)) is not None:
                 del queue[holder]
                 if not queue:
                     del self.rows[row]
+
+    def has_own_wait(self, holder: Holder) -> bool:
+        """Return whether a holder waits for a whole table itself, and not only behind such a wait."""
+        return holder in self.table_waits or holder in self.probes
+
+    def has_outwaited(self, holder: Holder, lock: RowLock) -> bool:
+        """Return whether a table's probe is over. It holds no newcomers back, so it does not wait for them."""
+        return holder in self.probes and holder.wanted == lock and not self.blockers(holder)
 
     def ahead_of(self, holder: Holder) -> list[Holder]:
         """Return the waiters for whole tables behind which a transaction must queue."""
@@ -94,7 +106,10 @@ class LockQueues:
         """Return those for whom a holder waits."""
         if holder.wanted is None:
             return []
-        return (self.ahead_of(holder) if holder in self.tables else []) or self._table.blockers(holder.wanted, holder)
+        if holder in self.tables and (ahead := self.ahead_of(holder)):
+            return ahead
+        blockers = self._table.blockers(holder.wanted, holder)
+        return [each for each in blockers if each in self.probes[holder]] if holder in self.probes else blockers
 
     def back_off(self, now: float) -> Iterator[Holder]:
         """Yield each waiter for a table that has kept newcomers out for long enough, and now lets them pass."""
