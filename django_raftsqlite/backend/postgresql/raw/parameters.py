@@ -6,10 +6,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import date, datetime
 from decimal import Decimal
-from functools import cached_property
 from types import NoneType
 from typing import Any, Final, NamedTuple
 
+from ....core.common.properties import cached_property
 from ...functions.collation import en_us
 from ...raw_refusal import refused
 from ..assignment import refuse_nan, target_of

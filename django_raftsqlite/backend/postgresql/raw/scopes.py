@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from bisect import bisect
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from functools import cached_property
 from itertools import pairwise
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from django.db import models
 
+from ....core.common.properties import cached_property
 from ..containers import is_array
 from ..expressions.types import BIGINT, type_of_field
 from . import functions

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from contextlib import ExitStack
 from dataclasses import replace
 
@@ -20,6 +21,7 @@ from tests.support.row_locks import prefer_the_lease
 
 from .shop import Shop
 
+ADD = "INSERT INTO item (n) VALUES (7) RETURNING id"
 VISIT = "INSERT INTO unrelated VALUES (1)"
 
 
@@ -101,3 +103,13 @@ def paused(site, *statements, **options):
     job.transaction.yield_lock(Urgency.IF_SAFE)
     assert job.transaction.session is None
     return job
+
+
+def work_until_done(job, sql, future):
+    """Repeat a statement until another thread's call has ended, and return how often it ran."""
+    count, deadline = 0, time.monotonic() + scaled(10)
+    while not future.done():
+        assert time.monotonic() < deadline, "the other thread does not pass"
+        job.execute(sql).fetchall()
+        count += 1
+    return count

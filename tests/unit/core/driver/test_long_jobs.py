@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import suppress
 from unittest import mock
 
@@ -23,25 +22,14 @@ from tests.support.nodes import eventually
 from tests.support.row_locks import ignored_locks
 from tests.support.shortages import NO_THREAD, fails_once
 
-from .busy_shop import VISIT, begin, commits, paused, site
+from .busy_shop import ADD, VISIT, begin, commits, paused, site, work_until_done
 from .shop import FIRST, MANY, SECOND
 
 __all__ = ["commits", "site"]
 
 pytestmark = pytest.mark.slow
 
-ADD = "INSERT INTO item (n) VALUES (7) RETURNING id"
 NOTICES = "CREATE TABLE IF NOT EXISTS raftsqlite_notices (id INTEGER PRIMARY KEY AUTOINCREMENT, channel, payload)"
-
-
-def work_until_done(job, sql, future):
-    """Repeat a statement until another thread's call has ended, and return how often it ran."""
-    count, deadline = 0, time.monotonic() + scaled(10)
-    while not future.done():
-        assert time.monotonic() < deadline, "the other thread does not pass"
-        job.execute(sql).fetchall()
-        count += 1
-    return count
 
 
 @pytest.mark.parametrize("around", [[], ["SAVEPOINT a", FIRST, "SAVEPOINT b"]], ids=["plain", "in savepoints"])

@@ -14,9 +14,8 @@ from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE
 from tests.support.deadlines import scaled
 from tests.support.row_locks import ignored_locks
 
-from .busy_shop import begin, site
+from .busy_shop import ADD, begin, site, work_until_done
 from .shop import FIRST, MANY, SECOND
-from .test_long_jobs import ADD, work_until_done
 
 __all__ = ["site"]
 
