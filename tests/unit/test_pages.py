@@ -30,7 +30,7 @@ from django.utils.timezone import now
 from ledger.models import Account, Event
 from shop.models import Order, Product
 
-from django_raftsqlite import batches, later, node_status, reads, retry, session_token
+from django_raftsqlite import batches, dbapi, later, node_status, reads, retry, session_token
 from django_raftsqlite.backend.configuration import TEST, configure, find_problems, following
 from django_raftsqlite.backend.configuration.environment import merge
 from django_raftsqlite.backend.configuration.setups import postgresql_setup, sqlite_setup
@@ -295,6 +295,7 @@ def test_the_page_of_monitoring(monkeypatch: pytest.MonkeyPatch) -> None:
     counters = ModuleType("django_prometheus.db.common")
     vars(counters)["DatabaseWrapperMixin"] = type("DatabaseWrapperMixin", (), {})
     monkeypatch.setitem(sys.modules, counters.__name__, counters)
+    monkeypatch.setattr(dbapi, "connect", dbapi.connect)  # the page has OpenTelemetry wrap it
     urls: Any = ModuleType("urls")
     run("metrics.md", vars(urls))
     (job,) = yaml.safe_load(blocks("metrics.md", "yaml")[0])["scrape_configs"]
