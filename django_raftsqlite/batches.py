@@ -17,6 +17,7 @@ from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.transaction import TransactionManagementError
 from django.utils.asyncio import async_unsafe
 
+from .backend.cached_tables import refuse_cached_tables
 from .backend.configuration import configure
 from .backend.consistency import AliasUsage, user_session
 from .backend.gateway import Fence, Gateway, Result, adapt, batches, gateway, traits
@@ -153,6 +154,7 @@ def _asked(connection: Any, statements: Sequence[Statement]) -> list[tuple[str, 
         if has_node(connection) and connection.connection is not None:
             for each in asked:
                 check_statement(connection.connection, *each)
+    refuse_cached_tables(connection.alias, (sql for sql, _ in asked))
     if has_node(connection):
         node = _gateway(connection)  # a test that must not use the database is told so first
         with connection.wrap_database_errors:

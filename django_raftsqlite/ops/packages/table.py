@@ -152,7 +152,7 @@ PACKAGES: Final = (
         "django-cachalot",
         "2.9.1",
         "cachalot",
-        note="It misses the writes of `later` and `batches`. List their tables in `CACHALOT_UNCACHABLE_TABLES`.",
+        note="`later` and `batches` refuse a table that it caches. List theirs in `CACHALOT_UNCACHABLE_TABLES`.",
         fault=_CACHALOT,
     ),
     Package("django-cacheops", "7.2", "cacheops", note="It still needs Redis."),
