@@ -119,6 +119,7 @@ class ErrorWrapper(DatabaseErrorWrapper):
 def _refuse_unknown_collation(error: BaseException | None) -> None:
     if str(error).startswith(MISSING_COLLATION):
         raise NotSupportedError(
-            f"The collation {str(error).removeprefix(MISSING_COLLATION)!r} is not supported. docs/postgresql.md "
-            'lists those that are. To register another one on every node, use OPTIONS["functions"].'
+            f"The collation {str(error).removeprefix(MISSING_COLLATION)!r} is not supported here. docs/postgresql.md "
+            "lists those for Collate() and db_collation in the PostgreSQL setup. Raw SQL has only SQLite's: write "
+            'COLLATE BINARY for "C" or "POSIX". To register another one on every node, use OPTIONS["functions"].'
         ) from error

@@ -185,6 +185,14 @@ def test_what_sqlite_would_compute_otherwise_is_refused_unless_marked(
             way(f"{text} /* sqlite */", params)
 
 
+def test_the_error_for_postgresqls_collation_names_one_with_the_same_order(databases: Databases) -> None:
+    text = "SELECT id FROM deal ORDER BY code COLLATE "
+    theirs, ours = databases.answers(lambda: sql(text + '"C"'))
+    assert isinstance(ours.error, NotSupportedError)
+    assert 'write COLLATE BINARY for "C"' in str(ours.error)
+    assert databases.answers(lambda: sql(text + "BINARY"))[1].value == theirs.value
+
+
 def test_a_division_by_zero_is_an_error(databases: Databases) -> None:
     for text in ("id / (n - 4) = 0", "id % 0 = 0"):
         assert databases.same(lambda text=text: ids(text)).text == "raises DataError"
