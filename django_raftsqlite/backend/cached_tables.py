@@ -30,8 +30,9 @@ def refuse_cached_tables(alias: str, statements: Iterable[str]) -> None:
     for table in (*of_models, *settings.CACHALOT_ADDITIONAL_TABLES):
         if folded(table) in changed and is_cachable(table):
             raise NotSupportedError(
-                f"django-cachalot caches the table {table!r} of database {alias!r}, and would miss a write of `later` "
-                f"or `batches`. Add {table!r} to the setting CACHALOT_UNCACHABLE_TABLES, or use an ordinary write."
+                f"django-cachalot caches the table {table!r} of database {alias!r}, and would miss a write of "
+                f"`later` or `batches`. Add {table!r} to the setting CACHALOT_UNCACHABLE_TABLES, "
+                "or use an ordinary write."
             )
 
 
