@@ -95,6 +95,7 @@ GRAMMAR = {
         SELECT id FROM deal t WHERE t.n = 3 UNION SELECT id FROM <renamed> WHERE t.n = <day> ORDER BY 1
         SELECT x FROM (SELECT <word> AS x UNION ALL SELECT <word>) s ORDER BY x
         WITH RECURSIVE s (k, x) AS (<first> UNION ALL SELECT k + 1, <step> FROM s WHERE k < 8) SELECT x FROM s
+        SELECT a.id FROM <joined> ORDER BY 1
         UPDATE tally SET <change>
         UPDATE gauge SET <stored>
         UPDATE deal SET note = <any>
@@ -103,6 +104,16 @@ GRAMMAR = {
     "numbers": "tally ; (SELECT d.id, n, big, weight FROM deal d JOIN gauge g ON g.id = d.id) s",
     "deals": "deal d ; shown d ; (SELECT * FROM deal) d",
     "renamed": "(SELECT id, sold n FROM deal) t ; (tally JOIN (SELECT sold AS n FROM deal) t ON id = 1)",
+    "joined": """
+        deal a JOIN (SELECT <moment> AS sold FROM deal) b USING (sold)
+        deal a NATURAL JOIN (SELECT n, <moment> AS day FROM deal) b
+        gauge a <join> gauge b USING (<shared>)
+        gauge a NATURAL <join> (SELECT <shared> FROM gauge) b
+        tally t, gauge a <join> gauge b USING (<shared>)
+    """,
+    "join": "JOIN ; LEFT JOIN",
+    "moment": "day ; sold ; $day",
+    "shared": "id ; big ; weight ; data ; facts ; id, facts",
     "first": "SELECT 1, CAST(2 AS bigint)",
     "position": "2 ; 3 ; 4 ; 5 DESC ; 6",
     "use": "c / 4 > 2 ; f = <day> ; a < 'f' ; j = $key ; e / 2 = 1",

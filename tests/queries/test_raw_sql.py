@@ -106,6 +106,10 @@ CONDITIONS = [
     ("id IN (SELECT id FROM tally WHERE mod(big, 2) = 1 AND weight > '-Infinity')", []),
     ("id IN (SELECT id FROM gauge WHERE weight > %s - 0.1)", [2.3]),
     ("id IN (SELECT s.n FROM (SELECT n, 1 FROM deal GROUP BY n UNION SELECT 2, %s) s)", [1]),
+    ("id IN (SELECT id FROM deal JOIN gauge USING (id))", []),
+    ("id IN (SELECT id FROM deal NATURAL JOIN (SELECT code, sold, price FROM deal WHERE n = 4) s)", []),
+    ("id IN (SELECT id FROM deal JOIN (SELECT %s AS sold) s USING (sold))", [MIDNIGHT.date()]),
+    ("id IN (SELECT a.id FROM gauge g, deal a JOIN tally t USING (n) WHERE g.id = a.id)", []),
 ]
 
 
@@ -171,6 +175,16 @@ def test_a_condition_finds_postgresqls_rows_in_each_kind_of_raw_sql(
         ("code = (SELECT 'z'\n'oe')", []),
         ("id = 1 /* a /* b */ + 1 -- */\n", []),
         ("id IN (SELECT id FROM (SELECT * FROM deal JOIN gauge USING (id) ORDER BY 2 LIMIT 1) s)", []),
+        ("id IN (SELECT id FROM deal JOIN (SELECT day AS sold FROM deal) s USING (sold))", []),
+        ("id IN (SELECT id FROM deal NATURAL LEFT JOIN (SELECT day AS sold FROM deal) s)", []),
+        ("id IN (SELECT a.id FROM gauge a JOIN gauge b USING (big, facts))", []),
+        ("id IN (SELECT t.id FROM tally t JOIN (gauge a NATURAL JOIN gauge b) ON a.id = t.id)", []),
+        (
+            "id IN (SELECT a.id FROM gauge a JOIN tally t USING (id) JOIN (SELECT facts FROM gauge) s USING (facts))",
+            [],
+        ),
+        ("id IN (SELECT b.id FROM tally a, deal b JOIN tally c USING (n))", []),
+        ("id IN (SELECT id FROM deal NATURAL JOIN (SELECT CAST(n AS integer) FROM tally) s)", []),
     ],
 )
 def test_what_sqlite_would_compute_otherwise_is_refused_unless_marked(

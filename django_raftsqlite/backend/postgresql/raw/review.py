@@ -18,6 +18,7 @@ from ..expressions.types import column_field
 from ..tried_packages import TREE_SEPARATOR
 from . import functions, numbers
 from .functions import DATE, FLOAT, FRACTION, INTEGER, WHOLE
+from .joins import joins
 from .numbers import DIVISOR, is_float
 from .outline import COMPOUNDS, NOTHING, Node, at, descendants, is_query, items, outline, span
 from .parameters import Parameter, Peers
@@ -147,6 +148,7 @@ class Review:
         nodes = parent.parts
         for column in zip(*scope.results(nodes), strict=False) if _is_compound(nodes) else ():
             self._compare_values(list(column))
+        self._joins(nodes, scope)
         assignments = self._assignments(nodes, scope)
         for before, node in pairwise([NOTHING, *nodes]):
             if node.parts and not self._is_compiled(node):
@@ -443,6 +445,16 @@ class Review:
             self._compare_json(column)
         if nodes[place].word in _ORDERS:
             self._compare_in_order(operands, scope)
+
+    def _joins(self, nodes: list[Node], scope: Scope) -> None:
+        """Review the comparisons of USING and NATURAL, whose operands no edit can reach."""
+        for join in joins(nodes, scope):
+            if what := join.misreading():
+                raise refused(self._sql, what)
+            for columns in join.compared():
+                for each in columns:
+                    self._refuse(each, scope, frozenset(("json",)), "USING or NATURAL JOIN")
+                self._compare_values([(each, scope) for each in columns], has_affinity=True)
 
     def _compare_values(
         self, operands: list[Operand], *, is_sorted: bool = False, has_affinity: bool = False

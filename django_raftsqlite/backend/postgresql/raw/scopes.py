@@ -82,6 +82,15 @@ class Source(NamedTuple):
     columns: Columns
     derived: Derived | None = None
 
+    @property
+    def names(self) -> list[str]:
+        """The names of the columns, as far as they are known."""
+        return self.derived.names if self.derived else list(self.columns)
+
+    def column(self, name: str) -> Node:
+        """Return an operand for a column that the text only implies."""
+        return Node("name", name, self.start, self.start, qualifier=self.name, is_implied=True)
+
 
 class Meanings(NamedTuple):
     """What a name can stand for: the ``fields`` of tables, and the ``operands`` of subqueries."""
@@ -136,7 +145,7 @@ class Scope:
             self.tables[node.text] = columns
         return Source(alias or node.text, node.start, columns)
 
-    def _in_reach(self, node: Node) -> list[Source]:
+    def in_reach(self, node: Node) -> list[Source]:
         """Return this scope's sources, without those of another statement or another SELECT of a union."""
         branch = bisect(self._boundaries, node.start)
         return [each for each in self._sources if each.start < 0 or bisect(self._boundaries, each.start) == branch]
@@ -149,9 +158,9 @@ class Scope:
                 found.append(column)
                 continue
             (star,) = column
-            for source in self._in_reach(star):
+            for source in self.in_reach(star):
                 if source.start > star.start and star.qualifier in {"", source.name}:
-                    if not (names := source.derived.names if source.derived else list(source.columns)):
+                    if not (names := source.names):
                         return found
                     found += [[Node("name", each, star.start, star.end, [], source.name, "", True)] for each in names]
         return found
@@ -268,7 +277,7 @@ class Scope:
         """Return what a name is in the nearest tables that have it, or None if none in reach is known to have it."""
         scope: Scope | None = self
         while scope is not None:
-            sources = [each for each in scope._in_reach(node) if node.qualifier in {"", each.name}]
+            sources = [each for each in scope.in_reach(node) if node.qualifier in {"", each.name}]
             fields = _among((each.columns for each in sources), node.text)
             operands = [found for each in sources if each.derived for found in each.derived.operands(node.text)]
             if fields or operands or (node.qualifier and any(each.columns for each in sources)):
