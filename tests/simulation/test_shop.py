@@ -12,6 +12,7 @@ from django_raftsqlite.core.node.rows import lock_manager
 
 from .protections import PROTECTIONS
 from .scenario import Fault, Scenario
+from .shop import Shopper
 from .simulation import run
 
 FAULTS = (Fault(0.5, "exit", 1), Fault(1.0, "transfer", -1), Fault(1.5, "exit", -1))
@@ -49,12 +50,20 @@ def test_safety_does_not_rest_on_row_locks():
     ("scenario", "switched_off", "signs"),
     [
         (CALM, OFF["row locks"], ["fails at read committed", "both held"]),
-        (CALM, OFF["reserved ids"], ["gets the id", "was reserved"]),
         (TROUBLED, without_locks_or_checks, ["money was lost", "has shown", "an update was lost", "both held"]),
     ],
-    ids=["row locks", "reserved ids", "lost row locks"],
+    ids=["row locks", "lost row locks"],
 )
 @pytest.mark.soak
 def test_the_shop_misses_a_protection(scenario, switched_off, signs):
     violations = (str(run(replace(scenario, seed=seed), switched_off=switched_off).violation) for seed in range(10))
     assert any(sign in violation for violation in violations for sign in signs)
+
+
+@pytest.mark.soak
+def test_buyers_who_pause_beyond_the_lease_keep_their_ids_only_because_those_are_reserved(monkeypatch):
+    monkeypatch.setattr(Shopper, "act", lambda shopper, _: shopper._client.unless_unavailable("buy", shopper._buy))
+    scenarios = [replace(CALM, seed=seed, lease_timeout=0.02, faults=()) for seed in range(3)]
+    assert [run(scenario).violation for scenario in scenarios] == [None] * len(scenarios)
+    violations = (str(run(scenario, switched_off=OFF["reserved ids"]).violation) for scenario in scenarios)
+    assert any("gets the id" in each or "was reserved" in each for each in violations)
