@@ -46,6 +46,8 @@ FAILING = {
     """,
     "the test expects SQLite's answer or error, where PostgreSQL has another": """
         aggregation.tests.AggregateTestCase.test_distinct_on_stringagg_sqlite_special_case
+        backends.sqlite.tests.EscapingChecks.test_parameter_escaping
+        backends.sqlite.tests.EscapingChecksDebug.test_parameter_escaping
         backends.sqlite.tests.Tests.test_aggregation
         datatypes.tests.DataTypesTestCase.test_error_on_timezone
         db_functions.datetime.test_extract_trunc.DateFunctionTests.test_extract_duration_without_native_duration_field

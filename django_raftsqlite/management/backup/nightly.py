@@ -115,7 +115,8 @@ def _take_if_due(context: Context, since: datetime, until: datetime, keep: int) 
 
 def _is_between(manifest: Manifest, since: datetime, until: datetime) -> bool:
     """Return whether a backup was taken in that period. Older releases round its time down to the second."""
-    return since <= manifest.moment < until or manifest.moment == since.replace(microsecond=0)
+    is_rounded = "." not in manifest.time
+    return (since.replace(microsecond=0) if is_rounded else since) <= manifest.moment < until
 
 
 def has_content(context: Context, place: Place) -> bool:

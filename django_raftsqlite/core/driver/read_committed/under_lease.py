@@ -176,6 +176,8 @@ class LeaseRunner:
         lease.replay_seconds = seconds
         pace.replayed_under_lease(seconds)
         deadline.postpone(seconds)
+        pace.answered(awaited=self._session.execute(_SIGN_OF_LIFE).awaited)
+        self._session.allow(lease.timeouts_for_host())  # which withdraws a request to yield: this was no pause
 
     def forget_view(self) -> None:
         """Go on with the speculative connection, where a ROLLBACK TO needs no replay."""

@@ -19,7 +19,7 @@ from ..determinism.connections import SQLiteConnection
 from ..determinism.functions import COUNTING
 from ..errors import StatementError
 from ..rules import rules_of
-from ..service_tables import NOT_DERIVED
+from ..service_tables import NOT_DERIVED, PREFIX
 from ..tables import read_protocol
 from ..text import DML, MAX_CACHED_LENGTH, first_word, quoted, replaces, target_table, traits
 from .collisions import Collisions, collisions_in
@@ -194,7 +194,7 @@ def _ordinary_writes(connection: SQLiteConnection, table: str, kind: str) -> Ite
     yield f"INSERT INTO {name} DEFAULT VALUES"
     yield f"DELETE FROM {name}"
     if kind == "view":
-        yield f"CREATE TABLE raftsqlite_copy AS SELECT * FROM {name}"
+        yield f"CREATE TABLE {PREFIX}copy AS SELECT * FROM {name}"
     with suppress(apsw.SQLError):  # a view whose table is gone
         columns: Any = connection.execute("SELECT name FROM pragma_table_info(?)", (table,)).fetchall()
         yield f"UPDATE {name} SET {', '.join(f'{quoted(column)} = ?' for (column,) in columns)}"
