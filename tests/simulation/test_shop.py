@@ -63,7 +63,7 @@ def test_the_shop_misses_a_protection(scenario, switched_off, signs):
 @pytest.mark.soak
 def test_buyers_who_pause_beyond_the_lease_keep_their_ids_only_because_those_are_reserved(monkeypatch):
     monkeypatch.setattr(Shopper, "act", lambda shopper, _: shopper._client.unless_unavailable("buy", shopper._buy))
-    scenarios = [replace(CALM, seed=seed, lease_timeout=0.02, faults=()) for seed in range(3)]
+    scenarios = [replace(CALM, seed=seed) for seed in range(10)]
     assert [run(scenario).violation for scenario in scenarios] == [None] * len(scenarios)
     violations = (str(run(scenario, switched_off=OFF["reserved ids"]).violation) for scenario in scenarios)
     assert any("gets the id" in each or "was reserved" in each for each in violations)

@@ -422,7 +422,7 @@ def test_a_state_that_a_backup_holds_needs_no_newest_segment(
     eventually(lambda: open_node(shop.config).status()["archive"]["index"] >= newest, "the row is in the archive")
     for segment in kept.rglob("*.entries.gz"):
         segment.write_bytes(b"damaged")
-    with pytest.raises(CommandError, match=f"--to-index {index}$"):
+    with pytest.raises(CommandError, match=f"the last stored state: --to-index {index}$"):
         shop.raft("restore", "--into", tmp_path / "refused")
     shop.raft("restore", "--to-index", index, "--yes")
     assert shop.rows() == "a"
