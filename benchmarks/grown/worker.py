@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-import json
 import re
-import sys
 import threading
 import time
 from collections.abc import Callable
@@ -20,6 +18,8 @@ from django.db import Error, connection, models, transaction
 from django.template import engines
 from django.test.utils import CaptureQueriesContext
 from django.utils.timezone import now
+
+from ..common.requests import answer_requests
 
 django.setup()
 
@@ -123,8 +123,4 @@ def stop_visitors() -> list[tuple[list[float], list[str]]]:
 
 
 if __name__ == "__main__":
-    try:
-        for function, *arguments in map(json.loads, sys.stdin):
-            print(json.dumps(globals()[function](*arguments)), flush=True)
-    finally:
-        _stopping.set()
+    answer_requests(globals(), _stopping)

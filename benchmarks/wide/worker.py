@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-import sys
 import threading
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -14,6 +12,7 @@ django.setup()
 
 from django.db.models import F  # noqa: E402
 
+from ..common.requests import answer_requests  # noqa: E402
 from .cases import CASES, SIZES, Steps  # noqa: E402
 from .rows import empty  # noqa: E402
 from .shop.models import Counter  # noqa: E402
@@ -64,8 +63,4 @@ def _keep_writing(pk: int) -> float:
 
 
 if __name__ == "__main__":
-    try:
-        for function, *arguments in map(json.loads, sys.stdin):
-            print(json.dumps(globals()[function](*arguments)), flush=True)
-    finally:
-        _stopping.set()
+    answer_requests(globals(), _stopping)

@@ -121,7 +121,7 @@ class LeaseRunner:
     # ---- on the job's own view
 
     def _run_on_view(self, run: LockingStatement, *, writes: bool) -> Write | None:
-        self._give_sign_of_life()
+        self._keep_session_alive()
         with self.view.borrowed() as view:
             if view.committed is not self._confirmed:
                 self._confirm_state(view.committed)
@@ -149,7 +149,7 @@ class LeaseRunner:
         elif writes and not (run.access_set and run.access_set.is_row_local):
             raise NeedsSpeculation
 
-    def _give_sign_of_life(self) -> None:
+    def _keep_session_alive(self) -> None:
         """Tell the host that the job is busy, if that is due. Raises the errors that :meth:`recover` takes."""
         if self._stage is Stage.STALE:
             self._session.resume()
@@ -159,8 +159,11 @@ class LeaseRunner:
             self._check_base()
         if monotonic() >= self._sign_of_life_due:
             self._writing.lease.report_replay_time()
-            self._writing.pace.answered(awaited=self._session.execute(_SIGN_OF_LIFE).awaited)
+            self._send_sign_of_life()
             self._sign_of_life_due = monotonic() + SIGN_OF_LIFE_SECONDS
+
+    def _send_sign_of_life(self) -> None:
+        self._writing.pace.answered(awaited=self._session.execute(_SIGN_OF_LIFE).awaited)
 
     def _confirm_state(self, committed: CommittedState) -> None:
         """Raise Moved unless a view's state is the one for which the transaction has the lease."""
@@ -176,7 +179,7 @@ class LeaseRunner:
         lease.replay_seconds = seconds
         pace.replayed_under_lease(seconds)
         deadline.postpone(seconds)
-        pace.answered(awaited=self._session.execute(_SIGN_OF_LIFE).awaited)
+        self._send_sign_of_life()
         self._session.allow(lease.timeouts_for_host())  # which withdraws a request to yield: this was no pause
 
     def forget_view(self) -> None:
