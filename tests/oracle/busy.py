@@ -54,6 +54,7 @@ def lower_limits(seed: int, fault: str | None) -> None:
         (_habit, "yields", random.random() < 0.5),
         (activity, "JOB_WORK", random.choice([0, 1])),  # 0: even the first statement may run on the job's own view
         (under_lease, "SIGN_OF_LIFE_SECONDS", random.choice([0.0, 0.02])),
+        (touched_rows, "MAX_LARGE_ROWS", random.choice([0, 1000])),  # 0: each large statement's rows are reread
     ]
     _patches.close()
     for owner, name, value in [*changes, *([FAULTS[fault]] if fault else [])]:

@@ -146,6 +146,7 @@ class AccessSet(NamedTuple):
     - ``digest`` is a hash of the changes of any other write.
     - ``unrepeatable`` says why the statement might give another result although its locks were held.
     - ``escalated`` means that the statement has locked tables only because nobody asked for its many rows.
+    - ``passes`` means that none of its rows is among those that others have locked in these tables.
     - ``hides_rowid`` means that its table has a rowid beside the primary key, which a replay may choose anew.
     - ``provisional`` has all tables whose new rows may thus get other rowids, also those that a trigger has filled.
     """
@@ -159,6 +160,7 @@ class AccessSet(NamedTuple):
     digest: bytes = b""
     unrepeatable: str = ""
     escalated: bool = False
+    passes: bool = False
     hides_rowid: bool = False
     provisional: Sequence[str] = ()
 

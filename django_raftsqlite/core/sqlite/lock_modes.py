@@ -23,8 +23,8 @@ HASHED = 2**62
 EVERYTHING = RowLock("", WHOLE, LOCKED | KEY)
 """The lock on the whole database."""
 
-MAX_ROWS = 100_000
-"""The most rows that one statement locks one by one. Above that, it locks their tables."""
+MAX_ROWS = 1_000_000
+"""The most rows that one statement locks one by one, which takes memory. Above that, it locks their tables."""
 
 
 def conflicts(mode: int) -> int:

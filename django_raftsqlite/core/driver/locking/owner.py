@@ -45,6 +45,8 @@ RELEASE_SECONDS = 0.5
 """The longest time that a ROLLBACK waits for the release of its row locks."""
 PARENT_WAITS = 3
 """The waits after which a COMMIT keeps its parents in their order, since it may never find all of them free."""
+MAX_SENT_KEYS = 500
+"""The most keys of the others in one table that go to the host with each write. More count as the whole table."""
 NEWEST = 2**62
 """The log index of a caller that needs no floors, since its base or apply makes sure that it misses nothing."""
 
@@ -78,7 +80,8 @@ class RowLocks:
     """The locks that one transaction holds. The class implements :class:`~...node.rows.renewals.LockOwner`.
 
     While the transaction has the write lease, nobody else gets a lock. It then takes free rows without asking, and
-    those locks are *unreported* until :meth:`flush`. It never waits then, but gets RowLocked.
+    those locks are *unreported* until :meth:`flush`. It never waits then, but gets RowLocked. It may even hold a
+    table *in passing*, for a large statement that has met none of the others' rows there. Those rows stay theirs.
 
     The transaction's thread owns the object. The thread that renews the locks calls only the protocol's methods.
     The mutex guards what a report reads, so that no grant of an earlier leader is added behind a report.
@@ -90,7 +93,7 @@ class RowLocks:
         self.waited = 0.0  # the seconds spent in calls to the lock manager
         self.flushed_floor = 0  # the highest floor of a lock that was unreported
         self.statement_mark = 0  # the length of the journal before the current statement
-        self.contended: Sequence[str] = ()  # under the lease: the tables in which others have locks
+        self.contended: Mapping[str, Sequence[int]] = {}  # under the lease: the others' keys, by table
         self._node = node
         self._deadline = deadline
         self._activity = activity
@@ -99,6 +102,7 @@ class RowLocks:
         self._held: dict[_Key, int] = {}
         self._granted: dict[_Key, int] = {}  # those modes as the lock manager knows them
         self._unreported: list[_Key] = []
+        self._passing: list[_Key] = []  # the unreported tables in which others have rows
         self._journal: list[tuple[_Key, int]] = []  # each change of a mode, with the mode before
         self._reduced: list[RowLock] = []  # for the next request
         self._next_ids: dict[str, int] = {}
@@ -130,7 +134,18 @@ class RowLocks:
 
     def missing(self, locks: Iterable[RowLock]) -> list[RowLock]:
         """Return those locks that are not held."""
-        return _not_covered(dict.fromkeys(locks), self._held)
+        distinct = dict.fromkeys(locks)
+        if not self._passing:
+            return _not_covered(distinct, self._held)
+        uncovered = {
+            *_not_covered(distinct, self._held),
+            *_not_covered(filter(self.may_be_held, distinct), self._granted),
+        }
+        return [lock for lock in distinct if lock in uncovered]
+
+    def hold_passing(self, tables: Iterable[RowLock]) -> None:
+        """Take some tables without the rows that others have there. Needs the lease."""
+        self._passing += self._hold(tables)
 
     def acquire(
         self,
@@ -286,7 +301,10 @@ class RowLocks:
             self.end_lease()
             raise
         self._others = {lock[:2] for lock in self._listed.locks}
-        self.contended = sorted({table for table, _ in self._others})
+        keys: dict[str, list[int]] = {}
+        for table, key in sorted(self._others):
+            keys.setdefault(table, []).append(key)
+        self.contended = {table: each if len(each) <= MAX_SENT_KEYS else [WHOLE] for table, each in keys.items()}
 
     @property
     def is_listed(self) -> bool:
@@ -300,8 +318,11 @@ class RowLocks:
             return True
         return lock[:2] in others or (lock.table, WHOLE) in others or EVERYTHING[:2] in others
 
-    def flush(self) -> None:
-        """Ask for the unreported locks. Raises like :meth:`acquire`."""
+    def flush(self, *, passing: bool = True) -> None:
+        """Ask for the unreported locks, and for the tables held in ``passing``. Raises like :meth:`acquire`."""
+        if passing:
+            self._unreported += self._passing
+            self._passing = []
         keys = (key for key in dict.fromkeys(self._unreported) if self._held.get(key) != self._granted.get(key))
         if locks := [RowLock(*key, self._held[key]) for key in keys]:
             for piece, _ in _pieces(locks):
@@ -326,7 +347,7 @@ class RowLocks:
         self._others = set()
         self._lease = b""
         self._listed = _FREE
-        self.contended = ()
+        self.contended = {}
 
     # ---- COMMIT
 

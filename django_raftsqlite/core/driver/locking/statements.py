@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from itertools import dropwhile, islice
 
@@ -41,8 +41,8 @@ class RolledBack(Exception):
     """SQLite has rolled the whole transaction back for a statement's error, as with OR ROLLBACK."""
 
 
-def dry_run(session: WriteSession, contended: Sequence[str], command: Command) -> Result:
-    """Run a command under the write lease. A large write locks single rows near the ``contended`` tables."""
+def dry_run(session: WriteSession, contended: Mapping[str, Sequence[int]], command: Command) -> Result:
+    """Run a command under the write lease. A large write locks single rows if it may meet ``contended`` keys."""
     if contended and isinstance(command, Statement) and traits(command.sql).dml:
         command = RecordRows(command, contended)
     return session.execute(command)
@@ -160,6 +160,9 @@ class LockingStatement:
             self._start = found
         elif self._changes_scope(self._start, found):
             return False
+        if self.access_set is not None and self.access_set.passes:
+            self._locks.hold_passing(self.needed)
+            return True
         try:
             return not self.needed or self.wait_for(self.needed, applied, on_wait) <= applied
         except RowLocked as blocked:

@@ -19,6 +19,7 @@ from ...sqlite.determinism.connections import TimeLimit
 from ...sqlite.dry_run.views import CommittedState, View
 from ...sqlite.entry import Fence, Result, Statement
 from ...sqlite.errors import StatementError
+from ...sqlite.lock_modes import WHOLE
 from ...sqlite.tables import read_base
 from ..errors import borrowed, rolled_back
 from ..locking.owner import RowLocked
@@ -216,7 +217,7 @@ class LeaseRunner:
                 raise Moved
             self._writing.note_state(committed)
         write_set.merge()
-        execute = partial(dry_run, session, [""] if all_rows else locks.contended)
+        execute = partial(dry_run, session, {"": [WHOLE]} if all_rows else locks.contended)
         for level, (start, end) in enumerate(pairwise(write_set.marks())):
             if level:
                 session.execute(write_set.savepoints[level - 1].statement)
@@ -297,7 +298,7 @@ class LeaseRunner:
         if locks.contended:
             locks.acquire(write_set.parents())
         if locks.is_listed:  # a new leader would refuse the COMMIT, which ends the lease
-            locks.flush()
+            locks.flush(passing=False)
             with self._committed_state() as committed:
                 if read_base(committed.reader) == write_set.base:  # such a leader's first entry changes no row
                     self.applied = max(committed.applied, locks.flushed_floor)

@@ -40,7 +40,7 @@ from ..api import Ended, LeaseLost, Moved
 from ..messages.locks import Access
 from ..requests import OriginClosed, Request
 
-PROTOCOL = 15
+PROTOCOL = 16
 
 SOCKET_NAME = "socket"
 MAX_SOCKET_PATH = 103  # sun_path has 104 bytes on macOS and 108 on Linux, including a NUL.

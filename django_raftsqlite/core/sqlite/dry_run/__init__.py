@@ -5,4 +5,6 @@
 - ``commands`` has what a transaction can ask of both.
 - ``locking`` finds the row locks that a statement needs.
 - ``touched_rows`` records the rows that a statement writes, and ``pinned_rows`` builds SQL that names them.
+- ``reread_rows`` reads the rows of a statement that is too large to record.
+- ``passing`` finds that a large statement meets no other's lock, so that its rows need not be read.
 """

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from ..entry import Statement, make_statement
@@ -15,10 +15,13 @@ class Replay(NamedTuple):
 
 
 class RecordRows(NamedTuple):
-    """Run a write that locks single rows even if it is large: near one of the ``tables``, or anywhere for ""."""
+    """Run a write that locks single rows even if it is large, if it may meet the ``others``' keys, by table.
+
+    Every write meets the table "".
+    """
 
     statement: Statement
-    tables: Sequence[str]
+    others: Mapping[str, Sequence[int]]
 
 
 class HashRows(NamedTuple):

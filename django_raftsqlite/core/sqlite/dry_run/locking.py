@@ -6,6 +6,7 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
+from functools import partial
 from itertools import takewhile
 from typing import Any
 
@@ -25,7 +26,9 @@ from ..sql.judgement import Judge, Judgement
 from ..sql.selects import locks_no_keys, parse_locking_select, split_key, tables_read
 from ..text import masked, traits
 from .commands import Replay
+from .passing import OthersLocks, passes
 from .pinned_rows import access_set
+from .reread_rows import RereadRows, can_reread
 from .touched_rows import KeysOf, TouchedRows
 
 _VERB = re.compile(r"\b(INSERT|UPDATE)\b(\s+OR\s+\w+)?", re.IGNORECASE)
@@ -91,16 +94,16 @@ class Locking:
         self._judge = judge
         self._takes_locks = takes_locks
         self._is_view = is_view
-        self._contended: Collection[str] = ()
+        self._others: OthersLocks = {}
         self._assigned: defaultdict[str, set[int]] = defaultdict(set)  # the columns that each SQL text has changed
         self.undid_changes = False
 
-    def run(self, statement: Statement, judgement: Judgement, contended: Collection[str] = ()) -> Result:
+    def run(self, statement: Statement, judgement: Judgement, others: OthersLocks | None = None) -> Result:
         """Run a statement. Raises StatementError, and the exceptions of APSW and of user functions.
 
-        A large write locks single rows only near the ``contended`` tables, where "" stands for all.
+        A large write locks single rows only if it may meet one of the ``others``' locks.
         """
-        self._contended = contended
+        self._others = others or {}
         sql = statement.sql
         if judgement.operation and not judgement.target.startswith("sqlite_"):
             return self._write(statement, judgement)
@@ -115,7 +118,9 @@ class Locking:
         try:
             # Some errors leave a write's earlier rows, which would have no locks.
             with self._savepoint(keep=True) if self._takes_locks and not self._is_view else nullcontext():
-                result, touched = self._recorded(statement, judgement)
+                result, touched = self._recorded(statement, judgement, may_pass=self._takes_locks)
+                if touched.needs_reread and self._takes_locks and can_reread(touched):
+                    result, touched = self._reread(statement, touched)
         except apsw.ConstraintError as error:
             failure = convert_error(error)
             if failure.code in _COLLISIONS and self._connection.in_transaction:
@@ -130,23 +135,34 @@ class Locking:
         result.access_set = AccessSet(locks, list(touched.references()), found=found)
         if self._takes_locks:
             most = self._connection.limit(apsw.SQLITE_LIMIT_VARIABLE_NUMBER)
-            result.access_set = access_set(
-                result.access_set, touched, result.rowcount, self._assigned[statement.sql], most
-            )
+            assigned = set[int]() if touched.is_reread else self._assigned[statement.sql]  # it lacks other values
+            result.access_set = access_set(result.access_set, touched, result.rowcount, assigned, most)
             if statement.expect is not None and not result.access_set.digest:  # a replay compares it
                 result.access_set = result.access_set._replace(digest=touched.digest())
         return result
 
-    def _recorded(self, statement: Statement, judgement: Judgement) -> tuple[Result, TouchedRows]:
-        all_rows = bool(self._contended) and self._may_meet_locks(judgement.target)
+    def _recorded(
+        self, statement: Statement, judgement: Judgement, *, may_pass: bool = False
+    ) -> tuple[Result, TouchedRows]:
+        all_rows = bool(self._others) and self._may_meet_locks(judgement.target)
         touched = TouchedRows(self._connection, self._keys_of, judgement, all_rows=all_rows, only_small=self._is_view)
-        return touched.record(lambda: run(self._connection, statement), self._recorder.shadow), touched
+        proof = partial(passes, self._connection, self._others) if all_rows and may_pass else None
+        return touched.record(partial(run, self._connection, statement), self._recorder.shadow, proof), touched
+
+    def _reread(self, statement: Statement, first: TouchedRows) -> tuple[Result, TouchedRows]:
+        """Undo a run that was too large to record, and read its rows before and after another."""
+        self._undo_statement()
+        reread = RereadRows(self._connection, first)
+        result, touched = self._recorded(statement, first.judgement)
+        if touched.needs_reread:
+            reread.name_rows(touched)
+        return result, touched
 
     def _may_meet_locks(self, target: str) -> bool:
         table = self._keys_of(target)
         if table is None or table.has_triggers or table.cascades:
             return True
-        return not {"", table.name, *(parent for parent, _, _ in table.parents)}.isdisjoint(self._contended)
+        return not {"", table.name, *(parent for parent, _, _ in table.parents)}.isdisjoint(self._others)
 
     def _colliding(self, statement: Statement, judgement: Judgement, written: Collection[RowLock] = ()) -> AccessSet:
         """Return the probes of the rows with which a write has collided, since others may be changing those.
@@ -189,9 +205,12 @@ class Locking:
         finally:
             if connection.in_transaction:
                 if not kept:
-                    self.undid_changes = True
-                    connection.execute("ROLLBACK TO _raftsqlite_statement")
+                    self._undo_statement()
                 connection.execute("RELEASE _raftsqlite_statement")
+
+    def _undo_statement(self) -> None:
+        self.undid_changes = True
+        self._connection.execute("ROLLBACK TO _raftsqlite_statement")
 
     def _select(self, statement: Statement) -> Result:
         select = parse_locking_select(statement.sql)

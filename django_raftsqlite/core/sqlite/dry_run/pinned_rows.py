@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ..entry import AccessSet, Pinned, SQLiteValue
-from ..replay.write_sets import row_hash
+from ..service_tables import IN_COMMIT_ORDER
 from ..sql.table_keys import TableKeys
 from ..text import quoted
 from .touched_rows import TouchedRow, TouchedRows
@@ -28,12 +28,14 @@ def access_set(
         locked = locked._replace(hides_rowid=True)
     if provisional := touched.provisional_tables():
         locked = locked._replace(provisional=provisional)
-    if touched.notices and table is not None and len(touched.notices) == rowcount:
+    if table is not None and table.name == IN_COMMIT_ORDER and 0 < len(touched.notices) == rowcount:
         return locked._replace(pinned=_pinned_insert(table, touched.notices, table.columns[1:]), is_row_local=True)
     if table is not None and not touched.wrote and not rowcount:
         return locked._replace(is_row_local=True)
     if why := _why_not_pinned(touched, rows, rowcount):
-        return locked._replace(digest=touched.digest(), unrepeatable=why, escalated=touched.is_escalated)
+        return locked._replace(
+            digest=touched.digest(), unrepeatable=why, escalated=touched.is_escalated, passes=touched.is_passing
+        )
     return _with_pinned_form(locked, touched, rows, assigned, most_parameters)
 
 
@@ -64,14 +66,7 @@ def _as_row_local(
     locked: AccessSet, table: TableKeys, rows: list[TouchedRow], changed: list[str], *, ordered: bool
 ) -> AccessSet:
     """Describe a write that depends only on its own rows: by their hashes, and a statement for those that differ."""
-    written = [
-        (
-            table.name,
-            table.identify(row.values),
-            0 if row.operation == "DELETE" else row_hash(row.values[table.stored]),
-        )
-        for row in rows
-    ]
+    written = [(table.name, table.identify(row.values), row.left) for row in rows]
     differing = [row for row in rows if row.replaced or row.operation != "UPDATE"]
     pinned = _pinned(table, differing, changed, ordered=ordered) if differing else None
     return locked._replace(pinned=pinned, is_row_local=True, rows=written)
@@ -90,7 +85,7 @@ def _why_not_pinned(touched: TouchedRows, rows: list[TouchedRow], rowcount: int)
         return f"{table.name} has {'triggers' if table.has_triggers else 'ON CONFLICT FAIL'}"
     if touched.keeps_rowids:
         return f"it names the rowid of {table.name}"
-    if touched.tables:
+    if touched.tables or not touched.has_values:
         return f"one statement's rows of {table.name} were too many, too large or not known"
     if not rows or len(rows) != rowcount or _has_lost_identities(touched, table, rows):
         return f"a statement replaced rows of {table.name}, or changed their primary keys"

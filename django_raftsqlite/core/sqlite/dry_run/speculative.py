@@ -233,7 +233,7 @@ class SpeculativeConnection:
             return run(self._connection, statement, command.limit)
         if self._locking is None:
             return run(self._connection, statement)
-        return self._locking.run(statement, judgement, command.tables if isinstance(command, RecordRows) else ())
+        return self._locking.run(statement, judgement, command.others if isinstance(command, RecordRows) else None)
 
     def _keys_of(self, table: str) -> TableKeys | None:
         if table not in self._keys:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from array import array
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from itertools import groupby
@@ -19,6 +19,7 @@ from ..entry import Found, Result, Row, RowLock, new_packer, pack
 from ..lock_modes import CHANGED, KEY, LOCKED, UNIQUE_VALUE, WHOLE
 from ..replay.digest import MAX_MEMORY_BYTES
 from ..replay.table_digest import hash_tables, stored_values
+from ..replay.write_sets import row_hash
 from ..service_tables import DERIVED, IN_COMMIT_ORDER
 from ..sql.judgement import Judgement
 from ..sql.table_keys import TableKeys
@@ -28,8 +29,9 @@ KeysOf = Callable[[str], TableKeys | None]
 
 LARGE_ROWS = 1000
 """The number of rows above which a statement is *large*. Its rows are read only if somebody needs them."""
+MAX_LARGE_ROWS = 100_000
 MAX_LARGE_BYTES = 32 * 1024 * 1024
-"""The most memory that the rows of a large statement may take. Above that, their tables are locked."""
+"""The most rows of a large statement that are recorded, and their most memory. Above that, they are reread."""
 
 _ROWIDS_PER_QUERY = 10_000
 _VALUE_MODE = LOCKED | CHANGED | UNIQUE_VALUE
@@ -41,6 +43,8 @@ class TouchedRow:
 
     ``values`` is the row after the statement, or before it for a DELETE. ``replaced`` holds the former values of the
     columns that an UPDATE changed, by position. ``indirect`` marks the work of a trigger or a foreign key.
+
+    A row that was :mod:`reread <.reread_rows>` lacks some of these values, and so has the ``hashed`` whole row.
     """
 
     table: TableKeys
@@ -48,6 +52,14 @@ class TouchedRow:
     replaced: dict[int, Any]
     operation: str = "UPDATE"
     indirect: bool = False
+    hashed: int | None = None
+
+    @property
+    def left(self) -> int:
+        """The hash of the row that the statement has left, or 0 if it has left none."""
+        if self.operation == "DELETE":
+            return 0
+        return row_hash(self.values[self.table.stored]) if self.hashed is None else self.hashed
 
     @property
     def changed(self) -> set[str]:
@@ -82,6 +94,9 @@ class TouchedRows:
     of a statement that ``is_large`` are read only with ``all_rows``, which does not affect its digest. New notices
     take no locks, and are in ``notices`` instead. With ``only_small``, a large statement raises LargeWrite.
     A statement ``keeps_rowids`` if it may set or return rowids that are no column, which its digest then has too.
+
+    If it ``needs_reread``, its rows are wanted and may be locked, but were not recorded. After :meth:`adopt`, it
+    ``is_reread``, and ``has_values`` says whether the rows hold all that the statement has set.
     """
 
     def __init__(
@@ -92,11 +107,13 @@ class TouchedRows:
         self.judgement = judgement
         self._all_rows = all_rows
         self._only_small = only_small
-        self._most_rows = lock_modes.MAX_ROWS if all_rows else LARGE_ROWS
+        self._most_rows = MAX_LARGE_ROWS if all_rows else LARGE_ROWS
         self._most_bytes = MAX_LARGE_BYTES if all_rows else MAX_MEMORY_BYTES
         self.target = keys_of(judgement.target)
         self.keeps_rowids = judgement.names_rowid and self.target is not None and self.target.hides_rowid
-        self.is_large = self.is_escalated = False
+        self.is_large = self.is_escalated = self.is_passing = self.needs_reread = self.is_reread = False
+        self._passes: Callable[[TouchedRows], bool] | None = None
+        self.has_values = True
         self.notices: list[TouchedRow] = []
         self._rowids: dict[tuple[str, int], None] = {}
         self._written: set[str] = set()
@@ -114,8 +131,14 @@ class TouchedRows:
         """Whether the statement wrote any row."""
         return bool(self._written)
 
-    def record(self, run: Callable[[], Result], shadow: frozenset[str]) -> Result:
-        """Run the write by calling ``run``. Changes of the ``shadow`` tables are left out."""
+    def record(
+        self, run: Callable[[], Result], shadow: frozenset[str], passes: Callable[[TouchedRows], bool] | None = None
+    ) -> Result:
+        """Run the write by calling ``run``. Changes of the ``shadow`` tables are left out.
+
+        If a large write ``passes`` the others' locks, it ``is_passing``, and its rows are not read.
+        """
+        self._passes = passes
         if _only_adds_rows(self.judgement, self.target):
             return self._watch(run, shadow, None)
 
@@ -182,12 +205,32 @@ class TouchedRows:
             session.changeset_stream(self._digest.update)
         else:
             self._is_recorded = False
-        may_fit = count <= lock_modes.MAX_ROWS
-        if may_fit and self._all_rows and (rows := self._named_rows(session, rowcount, MAX_LARGE_BYTES)) is not None:
+        reported = sum(len(rowids) for _, rowids in self.rowids())
+        may_lock = max(reported, rowcount) <= lock_modes.MAX_ROWS
+        are_all_reported = reported >= rowcount
+        self.is_passing = self._all_rows and are_all_reported and self._passes is not None and self._passes(self)
+        wants_rows = self._all_rows and not self.is_passing
+        may_fit = may_lock and wants_rows and count <= MAX_LARGE_ROWS
+        if may_fit and (rows := self._named_rows(session, rowcount, MAX_LARGE_BYTES)) is not None:
             self._keep(rows)
         else:
             self.tables = self._tables_written()
-            self.is_escalated = may_fit and not self._all_rows
+            self.is_escalated = may_lock and not wants_rows
+            self.needs_reread = may_lock and wants_rows and are_all_reported
+
+    def rowids(self) -> Iterator[tuple[TableKeys, Sequence[int]]]:
+        """Yield each ordinary table that the statement wrote, with the rowids that SQLite has reported, in order."""
+        reported = {folded(table): rowids for table, rowids in self._all_rowids.items()}
+        for name in [*reported, *sorted(self._written - reported.keys())]:
+            if (table := self._keys_of(name)) is not None:
+                yield table, reported.get(name, ())
+
+    def adopt(self, rows: list[TouchedRow], *, has_values: bool) -> None:
+        """Take the rows that were reread, so that the statement locks them instead of their tables."""
+        self._keep(rows)
+        self.tables = set()
+        self.is_reread = True
+        self.has_values = has_values
 
     def _named_rows(self, session: apsw.Session | None, rowcount: int, most_bytes: int) -> list[TouchedRow] | None:
         """Return all rows, or None if they take more than ``most_bytes`` or cannot be named."""

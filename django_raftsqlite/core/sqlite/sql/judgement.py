@@ -48,7 +48,7 @@ class Judgement:
     - ``refusal`` says why it is outside the dialect, and is otherwise "".
     - ``operation`` is "INSERT", "UPDATE" or "DELETE" for a write of rows, and ``target`` is its table or view.
     - ``redefined`` holds the existing tables whose definitions or rows a change of the schema affects.
-    - ``is_upsert`` means that an INSERT may update rows of its table.
+    - ``is_upsert`` means that an INSERT may update rows of its table, and ``updated`` holds the columns set there.
     - ``names_rowid`` means that a write sets the rowid by that name, or that an INSERT gives or reads it.
     - ``counters`` holds those of `changes()` and the related functions that it calls.
     """
@@ -59,6 +59,7 @@ class Judgement:
     redefined: frozenset[str] = frozenset()
     collisions: Collisions = field(default_factory=Collisions)
     is_upsert: bool = False
+    updated: frozenset[str] = frozenset()
     names_rowid: bool = False
     counters: frozenset[str] = frozenset()
 
@@ -158,6 +159,7 @@ def judgement_of(
         actions.target,
         collisions=collisions,
         is_upsert=is_insert and actions.updates_target,
+        updated=frozenset(column for table, column in actions.updated if table == actions.target),
         names_rowid=actions.sets_rowid or (is_insert and (collisions.checks_rowid or actions.reads_rowid)),
         counters=counters,
     )

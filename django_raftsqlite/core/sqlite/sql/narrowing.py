@@ -15,11 +15,15 @@ from .selects import SLICE
 _EXTREME = r'(?<=^SELECT )(MIN|MAX)(?= ?\( ?[\w."]+ ?\)( AS \S+)? FROM\b(?!.*\b(GROUP|HAVING)\b))'
 _PICK = re.compile(rf"{_EXTREME}|\b{SLICE.pattern}$", re.IGNORECASE)
 """The parts by which a SELECT picks rows: min() or max() of its only column over all rows, and a LIMIT."""
+_MANY_KEYS = 1000
+"""The number of integer keys above which they are one text. As VALUES, each would take long to compile and judge."""
 
 
 def among(alias: str, columns: Sequence[str], keys: Collection[Row]) -> str:
     """Return the condition that a table's row has one of the ``keys``. A key with None stands for no row."""
     named = [f"{quoted(alias)}.{column}" for column in columns]
+    if len(keys) > _MANY_KEYS and len(named) == 1 and all(type(key) is int for (key,) in keys):
+        return f"({named[0]} IN (SELECT value FROM json_each('{[key for (key,) in keys]}')))"
     values = ", ".join(f"({', '.join(map(apsw.format_sql_value, key))})" for key in keys if None not in key)
     # Without the SELECT, SQLite uses no index for several columns.
     conditions = [f"({', '.join(named)}) IN (SELECT * FROM (VALUES {values}))" if values else "0"]

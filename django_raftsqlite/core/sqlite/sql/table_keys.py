@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 from operator import methodcaller
@@ -116,6 +116,11 @@ class TableKeys:
     def _identity_places(self) -> list[int]:
         return [*map(self.columns.index, self.identity.expressions)]
 
+    def columns_named(self, names: Collection[str]) -> set[str]:
+        """Return those of the ``columns`` whose unquoted names, in lower case, are among ``names``."""
+        wanted = set(map(quoted, names))
+        return {column for column in self.columns if folded(column) in wanted}
+
     def pick(self, row: Sequence[Any], columns: Sequence[str]) -> Row:
         """Return the values of some columns of a row."""
         return tuple([row[self.columns.index(column)] for column in columns])
@@ -126,10 +131,14 @@ class TableKeys:
         return " AND ".join(f"{column} = ?{number}" for number, column in enumerate(self.identity.expressions, 1))
 
     @cached_property
+    def selected(self) -> list[str]:
+        """The columns, followed by the expressions of the unique indexes."""
+        return self.columns + [expression for unique in self.uniques for expression in unique.expressions]
+
+    @cached_property
     def select(self) -> str:
-        """A SELECT of the columns, followed by the expressions of the unique indexes."""
-        expressions = [expression for unique in self.uniques for expression in unique.expressions]
-        return f"SELECT {', '.join(self.columns + expressions)} FROM {quoted(self.name)}"
+        """A SELECT of what is :attr:`selected`."""
+        return f"SELECT {', '.join(self.selected)} FROM {quoted(self.name)}"
 
     @cached_property
     def select_by_key(self) -> str:

@@ -14,7 +14,7 @@ from django_raftsqlite.core.exceptions import IntegrityError, TransactionConflic
 from django_raftsqlite.core.node.api import Urgency
 from django_raftsqlite.core.node.rows import lock_manager, renewals
 from django_raftsqlite.core.sqlite import lock_modes
-from django_raftsqlite.core.sqlite.dry_run import locking, touched_rows
+from django_raftsqlite.core.sqlite.dry_run import locking, reread_rows, touched_rows
 from django_raftsqlite.core.sqlite.replay.locks import LockAction, LockRequest
 from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_SKIP_LOCKED
 from tests.support.deadlines import scaled
@@ -78,6 +78,15 @@ def test_a_jobs_notices_neither_keep_the_write_lock_nor_get_ids_before_its_commi
     ]
 
 
+def test_a_write_whose_trigger_sends_a_notice_is_not_taken_for_that_notice(site):
+    notify = "INSERT INTO raftsqlite_notices (channel, payload) VALUES ('changed', NEW.id)"
+    site.plain.executescript(f"{NOTICES}; CREATE TRIGGER notifies AFTER UPDATE ON item BEGIN {notify}; END")
+    job = site.begin(FIRST)
+    job.commit()
+    assert site.rows("SELECT name, n FROM item") == [("a", 1), ("b", 0), ("c", 0)]
+    assert site.rows("SELECT channel, payload FROM raftsqlite_notices") == [("changed", 1)]
+
+
 @pytest.mark.parametrize(
     ("sql", "why"),
     [
@@ -98,6 +107,7 @@ def test_a_job_that_cannot_be_sure_to_return_keeps_the_write_lock_and_the_warnin
     monkeypatch.setattr("django_raftsqlite.core.driver.activity.WARN_AFTER_SECONDS", 0.0)
     monkeypatch.setattr(warning, "WARN_AFTER_SECONDS", -1.0)
     monkeypatch.setattr(touched_rows, "MAX_LARGE_BYTES", 100)
+    monkeypatch.setattr(reread_rows, "MAX_VALUE_BYTES", 100)
     monkeypatch.setattr(write_set, "MAX_BYTES", 99_000)
     job = begin(site, sql)
     visit = site.pool.submit(site.rows, VISIT)

@@ -26,7 +26,7 @@ from django_raftsqlite.core.node.attach import wire
 from django_raftsqlite.core.node.rows import renewals
 from django_raftsqlite.core.node.rows.lock_table import LockTable
 from django_raftsqlite.core.sqlite import lock_modes
-from django_raftsqlite.core.sqlite.dry_run import touched_rows
+from django_raftsqlite.core.sqlite.dry_run import reread_rows, touched_rows
 from django_raftsqlite.core.sqlite.file.copying import Layout
 from django_raftsqlite.core.sqlite.replay.restoring import prepare
 from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
@@ -481,6 +481,7 @@ def test_a_transaction_with_changes_too_large_to_record_lets_others_pass_and_wai
 ):
     monkeypatch.setattr(touched_rows, "MAX_MEMORY_BYTES", 0)
     monkeypatch.setattr(touched_rows, "MAX_LARGE_BYTES", most)
+    monkeypatch.setattr(reread_rows, "MAX_VALUE_BYTES", most)
     holder, large = site.begin(FIRST), site.begin(sql)
     waiter = site.start(large.execute, FIRST)
     assert not waiter.done()
@@ -500,6 +501,7 @@ def test_a_transaction_with_changes_too_large_to_record_lets_others_pass_and_wai
 def test_changes_too_large_to_record_are_never_committed_with_other_rows_or_values(site, monkeypatch, sql):
     monkeypatch.setattr(touched_rows, "MAX_MEMORY_BYTES", 0)
     monkeypatch.setattr(touched_rows, "MAX_LARGE_BYTES", 0)
+    monkeypatch.setattr(lock_modes, "MAX_ROWS", 0)
     large = site.begin(sql)
     site.rows(FIRST)
     with pytest.raises(TransactionConflict):

@@ -110,6 +110,8 @@ def test_random_writes_with_random_pauses_leave_the_rows_that_sqlite_leaves(tmp_
     monkeypatch.setattr(write_set, "MERGE_AT", random.choice([1, 8, 500]))
     monkeypatch.setattr(merging, "MAX_ROWS", random.choice([2, 100]))
     monkeypatch.setattr(touched_rows, "LARGE_ROWS", random.choice([2, 1000]))
+    if case % 4 < 2:
+        monkeypatch.setattr(touched_rows, "MAX_LARGE_ROWS", 0)
     if case % 2:
         monkeypatch.setattr(activity, "JOB_WORK", 0)
         prefer_the_lease(monkeypatch)
