@@ -255,7 +255,7 @@ def test_each_function_that_both_databases_have_is_marked(databases: Databases) 
         ours = {name.lower() for (name,) in sql("SELECT name FROM pragma_function_list")}
     typed = functions.STATISTICS | functions.ROUNDING | functions.PASSING_ON | functions.OF_FIRST
     marked = typed.union(functions.RESULTS, functions.UNRELATED, functions.REFUSED)
-    assert theirs & ours - marked == {"random", "string_to_array"}  # the review has a rule, and the type is its own
+    assert theirs & ours - marked == {"string_to_array"}  # its type is its own
 
 
 @pytest.mark.parametrize("zone", ["UTC", "Asia/Tokyo"])
@@ -269,6 +269,39 @@ def test_the_clock_and_the_epoch_are_those_of_the_stored_times(databases: Databa
 
     with storing_in(databases, zone, use_tz=False):
         assert databases.same(ask).value == [[[1]], [[NOON.timestamp()]]]
+
+
+@pytest.mark.parametrize("value", ["random()", "abs(RANDOM())", "(SELECT random())", "coalesce(NULL, random())"])
+def test_random_is_a_fraction(databases: Databases, value: str) -> None:
+    def ask() -> Any:
+        found = [each for (each,) in sql(f"SELECT {value} FROM deal ORDER BY random()")]
+        found += Deal.objects.values_list(RawSQL(value, []), flat=True)
+        return [isinstance(each, float) and 0 <= each < 1 for each in found]
+
+    assert databases.same(ask).value == [True] * 2 * len(ROWS)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "SELECT r, r FROM (SELECT random() AS r FROM deal) s",
+        "SELECT r, r FROM (SELECT random() AS r FROM deal LIMIT 4) s",
+        "SELECT r, r FROM (SELECT random() AS r FROM deal LIMIT 4 OFFSET 1) s",
+        "SELECT r, r FROM (SELECT 0.5 AS r FROM deal UNION ALL SELECT abs(random()) FROM deal) s",
+        "SELECT r, r FROM (SELECT abs(random()) AS r FROM deal UNION ALL VALUES (0.5)) s",
+        "WITH s AS (SELECT random() AS r FROM deal) SELECT r, r FROM s",
+    ],
+)
+def test_a_subquerys_random_column_has_one_value_in_a_row(databases: Databases, text: str) -> None:
+    assert set(databases.same(lambda: [first == second for first, second in sql(text)]).value) == {True}
+
+
+@pytest.mark.parametrize("value", ["abs(random()) % 1000000 + 1", "(random()) & 1048575", "printf('%d', random())"])
+def test_random_stays_an_integer_where_postgresql_rejects_a_float(databases: Databases, value: str) -> None:
+    theirs, ours = databases.answers(lambda: {str(each) for (each,) in sql(f"SELECT {value} FROM deal")})
+    assert "does not exist" in str(theirs.error)
+    assert len(ours.value) > 1
+    assert all(each.lstrip("-").isdigit() for each in ours.value)
 
 
 def test_marked_sql_has_sqlites_meaning_and_a_string_is_no_mark(databases: Databases) -> None:

@@ -36,7 +36,7 @@ RESULTS: Final = {
     "date": DATE,
     "date_trunc": DATETIME,
     **dict.fromkeys(_names("array_to_string concat concat_ws format jsonb_typeof md5 string_agg unistr"), TEXT),
-    **dict.fromkeys(OF_FLOATS | _names("cume_dist date_part percent_rank"), FLOAT),
+    **dict.fromkeys(OF_FLOATS | _names("cume_dist date_part percent_rank random"), FLOAT),
     **dict.fromkeys(_names("count dense_rank ntile rank row_number"), INTEGER),
     **dict.fromkeys(_names("char_length length levenshtein octet_length strpos"), INTEGER),
     **dict.fromkeys(_names("array_length array_position cardinality json_array_length jsonb_array_length"), INTEGER),
@@ -61,7 +61,11 @@ REFUSED: Final = {
     "like": "whose arguments have the opposite order here",
     **dict.fromkeys(_names("sha224 sha256 sha384 sha512"), "which gives a text here, and no bytes"),
 }
-RENAMED: Final = {"pow": "pg1_power", **{name: f"pg1_{name}" for name in _names("lower lpad power rpad upper")}}
+RENAMED: Final = {
+    "pow": "pg1_power",
+    "random": "rand",
+    **{name: f"pg1_{name}" for name in _names("lower lpad power rpad upper")},
+}
 """The functions for which the ORM's own are called."""
 
 _ABOVE_ONE: Final = "1.0000000000000002"

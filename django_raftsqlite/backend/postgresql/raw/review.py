@@ -22,6 +22,7 @@ from .joins import joins
 from .numbers import DIVISOR, is_float
 from .outline import COMPOUNDS, NOTHING, Node, at, descendants, is_query, items, outline, span
 from .parameters import Parameter, Peers
+from .randomness import fence, is_random, keep_integers
 from .reading import check_reading
 from .scopes import BITWISE, Columns, Operand, Scope, Tables, cast_target, has_outer_join, kind_of
 from .values import NO_USE, Use, stored_by
@@ -83,7 +84,7 @@ _BEFORE_NAMES: Final = frozenset(
 )
 _CONSTANT: Final = frozenset(("parameter", "string", "number"))
 _DATE_BESIDE_DATETIME: Final = "a comparison of a date with a datetime, which are texts here"
-_RANDOM: Final = "random(), which is a 64-bit integer here"
+_RANDOM: Final = "a computation with random(), which may mean SQLite's 64-bit integer. For a fraction, write rand()"
 _FRAMES: Final = frozenset(("rows", "range", "groups"))
 _OURS: Final = re.compile(r"(?i)\b(?:pg\d_\w+|django_\w+|julianday|strftime|iif)\(")
 """The functions by which a text shows that it may include the ORM's SQL."""
@@ -126,6 +127,7 @@ class Review:
         self._has_compiled_parts = bool(_OURS.search(sql))
         whole = outline(sql, has_parameters=has_parameters)
         check_reading(sql, whole)
+        keep_integers(whole)
         self.parameters = {each.key: Parameter() for each in descendants(whole) if each.kind == "parameter"}
         self._verb = at(whole.parts, 0).text
         self._defines = self._verb in {"create", "alter"}
@@ -190,6 +192,8 @@ class Review:
             self._compare_values([(each, scope.inner[node]) for each in tested])
         elif node.kind == "signed":
             self._refuse(node, scope, _NO_ARITHMETIC - {"numeric"}, "a sign")
+        elif is_query(node) and (ending := fence(node, scope)):
+            self.edits.append((node.end - 1, node.end, f"{ending})"))
 
     def _is_compiled(self, node: Node) -> bool:
         """Return whether an operand comes from a queryset whose SQL the text includes. The ORM has made it exact."""
@@ -213,7 +217,7 @@ class Review:
     # ---- operators and functions
 
     def _chain(self, chain: Node, scope: Scope) -> None:
-        if any(map(_is_random, chain.parts)):
+        if any(map(is_random, chain.parts)):
             raise refused(self._sql, _RANDOM)
         for place in range(1, len(chain.parts), 2):
             left, operator, right = chain.parts[place - 1 : place + 2]
@@ -467,7 +471,7 @@ class Review:
         kinds = set(map(kind_of, fields))
         if kinds >= {"date", "datetime"}:
             raise refused(self._sql, _DATE_BESIDE_DATETIME)
-        if any(_is_random(each) for each, _ in operands):
+        if any(is_random(each) for each, _ in operands):
             raise refused(self._sql, _RANDOM)
         if not fields:
             self._compare_constants(operands, is_sorted=is_sorted)
@@ -724,10 +728,6 @@ def _names_table(node: Node, before: Node, scope: Scope) -> bool:
 
 def _is_compound(nodes: list[Node]) -> bool:
     return any(each.word in COMPOUNDS for each in nodes)
-
-
-def _is_random(node: Node) -> bool:
-    return node.kind == "call" and node.text == "random"
 
 
 def _is_long(node: Node) -> bool:
