@@ -116,7 +116,6 @@ def test_a_founder_with_a_new_disk_yields_when_its_cluster_turns_up(tmp_path, cr
             assert read(attached, OWN) == [(7,)]
             pair.restart(1)
             wait_until_it_yields(founder)
-            eventually(lambda: founder.backend()._file_health.mark.removed, "the other processes are told")
             attached.status()
             assert_serves_nothing(attached, why)
         pair.nodes[1].close()

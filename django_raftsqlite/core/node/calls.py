@@ -86,6 +86,7 @@ class Calls:
     lost = False  # stays false even when the node has failed
 
     view: RaftView
+    failed: str | None
     _driver: RaftDriver
     _leader_client: LeaderClient
     _member_reports: MemberReports
@@ -230,6 +231,7 @@ class Calls:
         try:
             if not request.sent:
                 self._serving.require_leader(NOT_SENT, timeout)
+                self._refuse_if_failed_or_suspect()
             self._require_disk_space(request)
             send()
             settlement = attempt.wait(left)
@@ -257,6 +259,17 @@ class Calls:
             raise self._unavailable(NOT_SENT)
         why = settlement or self._applier.stuck or "no answer in time"
         raise unknown(why, self._busy.anywhere(), self._member_reports.lacking())
+
+    def _refuse_if_failed_or_suspect(self) -> None:
+        """Raise Unavailable for a new write if this node has failed or is suspect.
+
+        The status shows both before the loop thread refuses requests. A write that the loop sent meanwhile would be
+        left with an unknown outcome.
+        """
+        if (failure := self.failed or self._driver.failure) is not None:
+            raise self._refused(RequestRefused("failed", failure))
+        if (suspicion := self._file_health.suspect) is not None:
+            raise suspect_node(suspicion)
 
     def _left_for(self, attempt: PendingRequest) -> float:
         """Return the seconds left to wait for a request, with extra time if the cluster is about to abort it."""

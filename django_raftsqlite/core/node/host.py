@@ -526,8 +526,6 @@ class HostedNode(Calls):
     def on_view(self, view: RaftView) -> None:
         if view.role == "failed":
             self.fail(view.reason or "the Raft log failed", log_full=view.log_full, reopens=self._driver.ran_short)
-            if self._driver.removed is not None:
-                self._file_health.belongs(self._driver.removed)
         if self.failed is None:
             self.view = view
         self._placed = monotonic()
@@ -538,6 +536,9 @@ class HostedNode(Calls):
         self._member_reports.on_view(view)
         self._clock_file.learn(Tick(view, self._member_reports.recent()))
         self._leader_client.on_view(view)
+
+    def on_removed(self, reason: str) -> None:
+        self._file_health.belongs(reason)
 
     def _note_members(self, view: RaftView) -> None:
         members = view.members

@@ -42,6 +42,9 @@ class Listener(Protocol):
         The driver also calls this when a new leader has committed the first entry of its term (``view.established``).
         """
 
+    def on_removed(self, reason: str) -> None:
+        """Handle the end of this node's membership, before any queued call runs. :meth:`on_view` follows later."""
+
     def on_events(self) -> None:
         """Do the listener's pending work. The driver calls this after each round of messages and queued calls.
 

@@ -164,6 +164,11 @@ class RaftDriver:
         return self._replica.view
 
     @property
+    def failure(self) -> str | None:
+        """Why this member has failed, or None, even if the listener has not been notified yet. Thread-safe."""
+        return None if self._failed is None else self._failed.reason
+
+    @property
     def term(self) -> int:
         """The newest term that this member has seen, even if the listener has not been notified yet. Thread-safe."""
         replica = self._replica
@@ -863,6 +868,7 @@ class RaftDriver:
         self.removed = replica.admission.removed
         if self.removed is not None:
             self.fail(self.removed)
+            self._listener.on_removed(self.removed)
 
     def _expect(self) -> None:
         replica = self._running
