@@ -8,7 +8,7 @@ from django_raftsqlite.core.exceptions import IntegrityError, LockLost, Transact
 from django_raftsqlite.core.sqlite.entry import Fence
 
 from .scripted import scripted
-from .transactions import OTHER, alone, atomic, results
+from .transactions import FIRST, OTHER, alone, atomic, hold, results
 
 CREATE = "INSERT INTO created (name) VALUES ('') RETURNING id"
 MODES = ("DEFERRED", "IMMEDIATE", "")
@@ -35,6 +35,18 @@ def test_a_host_that_exits_in_good_order_costs_no_id():
         for number, mode in enumerate(MODES):
             found = create_twice(cluster, mode, lambda _: cluster.second.replace_host())
             assert found == [[2 * number + 1], [2 * number + 2]]
+
+
+def test_a_new_leader_costs_no_id_although_others_have_row_locks():
+    with scripted(lease_timeout=2.0) as cluster:
+        locker = hold(cluster, cluster.third, FIRST, 6.0)
+        holder = cluster.begin(cluster.second, atomic(cluster, CREATE, 4.0, mode="DEFERRED"))
+        cluster.let_pass(0.3)
+        elections = cluster.checks.elections
+        cluster.first.hand_over()
+        cluster.wait(lambda: cluster.checks.elections > elections, 5.0, "another member leads")
+        other = cluster.begin(cluster.third, alone(CREATE))
+        assert results(cluster, holder, other, locker) == [[1], [2], [101]]
 
 
 def test_a_host_does_not_exit_while_a_reservation_is_under_way():

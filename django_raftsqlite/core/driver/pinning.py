@@ -51,6 +51,10 @@ class Pins:
         """Return the highest id for each table."""
         return dict(sorted((rows.step.ids[-1].table, rows.step.ids[-1].last) for rows, _ in self.inserts))
 
+    def ids(self) -> list[NewIds]:
+        """Return the ids of each INSERT."""
+        return [rows.step.ids[-1] for rows, _ in self.inserts]
+
     def rewrite(self) -> None:
         """Give each INSERT its explicit ids. Call this only when the ids are reserved."""
         for rows, sql in self.inserts:

@@ -14,11 +14,12 @@ from ..common.clock import monotonic
 from ..common.interruptions import on_interruption
 from ..exceptions import CommitOutcomeUnknown, HostLost, LeaseTimeout, TransactionConflict, Unavailable
 from ..node.api import Conflict, Ended, LeaseLost, Moved, Urgency, WriteSession
-from ..node.messages.locks import ANY_TABLE, Action, Reply
+from ..node.messages.locks import ANY_TABLE, Access, Action, Reply
+from ..node.rows.ids import SEQUENCES
 from ..sqlite.dry_run.commands import Command
 from ..sqlite.entry import Base, Counts, NewIds, Parameters, Result, RowLock, Statement, result_digest
 from ..sqlite.errors import StatementError
-from ..sqlite.lock_modes import EVERYTHING, SHARED
+from ..sqlite.lock_modes import EVERYTHING, LOCKED, SHARED
 from ..sqlite.replay.write_sets import reservation
 from ..sqlite.sql.classify import FOR_UPDATE_SKIP_LOCKED, markers
 from ..sqlite.tables import read_base
@@ -37,6 +38,8 @@ from .waiting.lease_client import not_in_time
 
 UNSEEN_SECONDS = 0.1
 """The longest time for which a transaction reads locally, without learning whether it still has the write lock."""
+MAX_NAMED_IDS = 1000
+"""The most ids that a reservation names to the lock manager."""
 
 
 class SerializableTransaction(Transaction):
@@ -491,15 +494,28 @@ class SerializableTransaction(Transaction):
                 with suppress(RowLocked):  # the revalidation waits for that row
                     self._locks.flush()
             writes = [each for table, highest in pins.highest().items() for each in reservation(table, highest)]
-            if writes and self._commit_instead(session, writes):
+            if writes and self._commit_instead(session, writes, self._access_to_reserve(pins.ids())):
                 pins.rewrite()
         finally:
             session.rollback()
 
-    def _commit_instead(self, session: WriteSession, writes: Sequence[tuple[str, Parameters]]) -> bool:
+    def _access_to_reserve(self, ids: Sequence[NewIds]) -> Access:
+        """Return what a reservation must tell the lock manager.
+
+        It names its ids if they are few. A new leader would otherwise refuse it while anybody has a row lock, because
+        the list of locks that the transaction has respected came from another leader.
+        """
+        access = ANY_TABLE if self._own_locks is None else self._locks.access(releases=False)
+        if sum(each.last - each.first + 1 for each in ids) > MAX_NAMED_IDS:
+            return access
+        rows = [RowLock(each.table, key, LOCKED) for each in ids for key in range(each.first, each.last + 1)]
+        return Access((SEQUENCES, *rows), access.owner)
+
+    def _commit_instead(
+        self, session: WriteSession, writes: Sequence[tuple[str, Parameters]], access: Access
+    ) -> bool:
         """Undo the transaction's writes, and commit ``writes`` on the same base. Return whether that is certain."""
         statements = [Statement(*each, *self.activity.time_and_seed()) for each in writes]
-        access = ANY_TABLE if self._own_locks is None else self._locks.access(releases=False)
         base = session.base
         deadline = monotonic() + self._timeout
         while True:
