@@ -20,6 +20,7 @@ from django.db import connections
 from django.http import FileResponse, HttpRequest, HttpResponse
 from django.http.response import HttpResponseBase
 
+from ..backend.cached_tables import CachedTables
 from ..backend.configuration.read_only import is_read_only
 from ..backend.gateway import Gateway, NodeConfig
 from ..backend.web.http_tables import ALL_TABLES, AllowedTables, listed_tables
@@ -205,7 +206,9 @@ class Api:
             return _json({"results": [], "sequence_number": self._sequence})
 
     def _runner(self, asking: ApiRequest, body: bytes) -> RequestRunner:
-        return RequestRunner(asking.node, self._numbers, asking.options, len(body), self._tables_of(asking.user))
+        allowed = self._tables_of(asking.user)
+        cached = CachedTables(self._alias)
+        return RequestRunner(asking.node, self._numbers, asking.options, len(body), allowed=allowed, cached=cached)
 
     def _tables_of(self, user: str) -> AllowedTables:
         return ALL_TABLES if self._users.may(user, [CREDENTIALS]) else self._listed

@@ -9,6 +9,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import IO
 
+from ..backend.cached_tables import CachedTables
 from ..backend.gateway import Gateway, SQLiteConnection
 from ..backend.web.http_tables import AllowedTables
 from ..core.sqlite.file.copying import need_space
@@ -70,6 +71,11 @@ def load_file(alias: str, node: Gateway, begun: bytes, rest: Stream, backups: Pa
 
     Raises Refused, RestoreFailed, BackupFailed, NoSpace and OSError; then nothing was replaced.
     """
+    if CachedTables(alias):
+        raise Refused(
+            "nothing was replaced: django-cachalot caches tables of this database, and would keep their old rows. Use"
+            " `manage.py raft load`, and then `manage.py invalidate_cachalot`"
+        )
     config = node.config
     with scratch_folder(config) as folder:
         path = folder / "loaded.sqlite3"

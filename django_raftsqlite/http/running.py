@@ -9,6 +9,7 @@ from copy import copy
 from functools import partial
 from itertools import groupby
 
+from ..backend.cached_tables import CachedTables
 from ..backend.gateway import Connection, Counts, Ended, Gateway, Result, may_count
 from ..backend.gateway.batches import Answer, Limit, count_dropped, ended_after, run, run_together
 from ..backend.web.http_tables import AllowedTables
@@ -69,11 +70,22 @@ def _limited(connection: Connection, seconds: float) -> Iterator[None]:
 class RequestRunner:
     """Runs the statements of one request, which has ``size`` bytes.
 
-    ``numbers`` are those of all requests of this process. The client may use only the ``allowed`` tables.
+    ``numbers`` are those of all requests of this process. The client may use only the ``allowed`` tables, and may
+    not change the ``cached`` ones.
     """
 
-    def __init__(self, node: Gateway, numbers: Numbers, options: Options, size: int, allowed: AllowedTables) -> None:
+    def __init__(
+        self,
+        node: Gateway,
+        numbers: Numbers,
+        options: Options,
+        size: int,
+        *,
+        allowed: AllowedTables,
+        cached: CachedTables,
+    ) -> None:
         self._allowed = allowed
+        self._cached = cached
         self._node = node
         self._numbers = numbers
         self._options = options
@@ -246,6 +258,8 @@ class RequestRunner:
             found = [one.refusal for one in each]
             if len(unit.parts) > 1 and unit.values:
                 found.insert(0, Refused("a string with several statements cannot have parameters"))
+            if why := self._cached.why_refused(unit.parts, "the HTTP API"):
+                found.append(Refused(why))
             yield next(filter(None, found), None)
 
     def _run_together(self, units: Sequence[Unit]) -> list[StatementOutcome]:

@@ -152,7 +152,8 @@ PACKAGES: Final = (
         "django-cachalot",
         "2.9.1",
         "cachalot",
-        note="`later` and `batches` refuse a table that it caches. List theirs in `CACHALOT_UNCACHABLE_TABLES`.",
+        note="`later`, `batches` and the HTTP API refuse to write a table that it caches. List theirs in "
+        "`CACHALOT_UNCACHABLE_TABLES`. After `raft restore` or `raft load`, run `manage.py invalidate_cachalot`.",
         fault=_CACHALOT,
     ),
     Package("django-cacheops", "7.2", "cacheops", note="It still needs Redis."),

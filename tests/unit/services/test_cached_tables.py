@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import sys
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from django.apps import apps
 from django.db import NotSupportedError
 from ledger.models import Account, Event
 
 from django_raftsqlite import batches, later
+from tests.support.cachalot import install_stand_in
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -25,14 +24,7 @@ WRITES = {
 
 @pytest.fixture
 def cachalot(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
-    """The settings of a stand-in for the package, which would patch Django for all later tests."""
-    settings = SimpleNamespace(CACHALOT_DATABASES={"default"}, CACHALOT_ADDITIONAL_TABLES=[], uncachable=set())
-    utils = SimpleNamespace(is_cachable=lambda table: table not in settings.uncachable)
-    monkeypatch.setitem(sys.modules, "cachalot.settings", SimpleNamespace(cachalot_settings=settings))
-    monkeypatch.setitem(sys.modules, "cachalot.utils", utils)
-    is_installed = apps.is_installed
-    monkeypatch.setattr(apps, "is_installed", lambda name: name == "cachalot" or is_installed(name))
-    return settings
+    return install_stand_in(monkeypatch)
 
 
 def balances() -> list[int]:
