@@ -87,6 +87,7 @@ GRAMMAR = {
         SELECT count(*) FROM deal WHERE <any> <sign> <any>
         SELECT count(*) FROM deal WHERE <any> IN (<any>, <any>)
         SELECT id FROM gauge WHERE <json> ORDER BY id
+        SELECT count(*) FROM (<merged>) s
         SELECT id FROM deal WHERE <condition> ORDER BY id
         SELECT id FROM (SELECT * FROM <deals> ORDER BY <position>, 1 LIMIT 2) s ORDER BY id
         SELECT id FROM (SELECT 1 AS k, d.* FROM <deals> ORDER BY <position>, 2 LIMIT 2) s ORDER BY id
@@ -161,6 +162,18 @@ GRAMMAR = {
         facts = <document> ; facts <> <document> ; facts IN (<document>, <document>) ; facts -> 'a' = '1'
         facts IN (SELECT facts FROM gauge WHERE id = 1) ; data = 'ab' ; data = $bytes
     """,
+    "merged": """
+        SELECT DISTINCT <key> FROM gauge ; SELECT DISTINCT <key> AS k, data IS NULL FROM gauge
+        SELECT DISTINCT * FROM (SELECT <key> AS k FROM gauge) g ; SELECT DISTINCT g.* FROM gauge g, tally
+        SELECT <key> FROM gauge GROUP BY 1 ; SELECT <key> AS k FROM gauge GROUP BY k
+        SELECT 1 FROM gauge GROUP BY <key> ; SELECT count(*) FROM gauge HAVING count(DISTINCT <key>) = 2
+        SELECT id FROM gauge WHERE facts IN (SELECT DISTINCT <key> FROM gauge WHERE id <> 2)
+        SELECT DISTINCT count(*) OVER (PARTITION BY <key>) FROM gauge
+        SELECT <key> FROM gauge <compound> SELECT <key> FROM gauge WHERE id = 1
+        SELECT <document> <compound> SELECT <key> FROM gauge WHERE id = 1
+    """,
+    "key": "facts ; facts ; facts -> 'a' ; coalesce(facts, '[2.0]')",
+    "compound": "UNION ; UNION ALL ; INTERSECT ; EXCEPT",
     "document": """'{"a": 1}' ; '{"a": 1.0}' ; '[2.00]' ; $document""",
     "condition": """
         paid = n IN (3, 4) ; paid = code LIKE 's%%' ; octet_length(code) = '3' ; like(code, 's%%') ; code = "zoe"

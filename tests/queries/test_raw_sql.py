@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import threading
 from collections.abc import Iterator
 from datetime import UTC, date, datetime, time, timedelta, timezone
@@ -183,6 +184,7 @@ def test_a_condition_finds_postgresqls_rows_in_each_kind_of_raw_sql(
             "id IN (SELECT a.id FROM gauge a JOIN tally t USING (id) JOIN (SELECT facts FROM gauge) s USING (facts))",
             [],
         ),
+        ("id IN (SELECT count(*) FROM (SELECT DISTINCT * FROM (SELECT facts FROM gauge) g) s)", []),
         ("id IN (SELECT b.id FROM tally a, deal b JOIN tally c USING (n))", []),
         ("id IN (SELECT id FROM deal NATURAL JOIN (SELECT CAST(n AS integer) FROM tally) s)", []),
     ],
@@ -226,6 +228,9 @@ def test_a_number_without_a_result_is_an_error(databases: Databases, value: str,
         "SELECT id + 1, n * 2, count(*) FROM deal WHERE n > %s - 1 GROUP BY id",
         'SELECT "id", "deal"."n" AS "x" FROM "deal" WHERE "code" = %s ORDER BY "id"',
         "WITH RECURSIVE s (depth) AS (SELECT 0 UNION ALL SELECT depth + 1 FROM s WHERE depth < 3) SELECT * FROM s",
+        "SELECT DISTINCT id, facts FROM gauge",
+        "SELECT DISTINCT g.* FROM gauge g, tally",
+        "SELECT facts FROM gauge UNION ALL SELECT facts FROM deal",
         "UPDATE tally SET n = n + 1",
         "CREATE TABLE IF NOT EXISTS log (id integer REFERENCES exp (id))",
         "CREATE INDEX names ON log (id)",
@@ -302,6 +307,36 @@ def test_random_stays_an_integer_where_postgresql_rejects_a_float(databases: Dat
     assert "does not exist" in str(theirs.error)
     assert len(ours.value) > 1
     assert all(each.lstrip("-").isdigit() for each in ours.value)
+
+
+@pytest.mark.parametrize(
+    "rows",
+    [
+        "SELECT DISTINCT facts FROM gauge",
+        'SELECT DISTINCT g."facts", id > 0 FROM gauge g',
+        "SELECT DISTINCT facts -> 'a' facts FROM gauge",
+        "SELECT facts FROM gauge GROUP BY facts",
+        "SELECT facts FROM gauge GROUP BY 1",
+        "SELECT facts FROM gauge WHERE facts IN (SELECT DISTINCT facts FROM gauge WHERE id = 1)",
+        "SELECT count(DISTINCT facts) AS facts FROM gauge HAVING count(DISTINCT facts) = 2",
+        "SELECT DISTINCT count(*) OVER (PARTITION BY facts ORDER BY id) AS facts FROM gauge",
+        "SELECT facts FROM gauge UNION SELECT facts FROM gauge",
+        "SELECT facts FROM gauge EXCEPT SELECT facts FROM gauge WHERE id = 1",
+        "SELECT id, facts FROM gauge INTERSECT SELECT 2, facts FROM gauge WHERE id = 1 ORDER BY id",
+    ],
+)
+def test_equal_json_values_are_one_and_the_column_keeps_its_name(databases: Databases, rows: str) -> None:
+    def ask() -> Any:
+        with connection.cursor() as cursor:
+            cursor.execute(rows)
+            return len(cursor.fetchall()), "facts" in [each[0] for each in cursor.description]
+
+    assert databases.same(ask).value[1]
+
+
+def test_distinct_json_keeps_its_floats(databases: Databases) -> None:
+    found = databases.same(lambda: json.loads(sql("SELECT DISTINCT facts FROM gauge WHERE id = 1")[0][0]))
+    assert found.text == "{'a': 1.0}"
 
 
 def test_marked_sql_has_sqlites_meaning_and_a_string_is_no_mark(databases: Databases) -> None:

@@ -6,6 +6,7 @@ would still give another answer. That happens before the driver, so the log hold
 - ``authors`` tells raw SQL from that of Django and of this package.
 - ``outline`` divides a text into operands, and ``scopes`` finds the fields that those stand for.
 - ``joins`` finds the columns that USING and NATURAL compare.
+- ``merging`` finds the JSON that DISTINCT and unions compare.
 - ``randomness`` tells PostgreSQL's random() from SQLite's.
 - ``tables`` finds a table's fields, in the models or in the database.
 - ``review`` has the rules. It asks ``reading`` about the grammar, ``numbers`` about arithmetic, and ``functions``.

@@ -19,6 +19,7 @@ from ..tried_packages import TREE_SEPARATOR
 from . import functions, numbers
 from .functions import DATE, FLOAT, FRACTION, INTEGER, WHOLE
 from .joins import joins
+from .merging import BY_VALUE, is_json, merged_json
 from .numbers import DIVISOR, is_float
 from .outline import COMPOUNDS, NOTHING, Node, at, descendants, is_query, items, outline, span
 from .parameters import Parameter, Peers
@@ -86,6 +87,7 @@ _CONSTANT: Final = frozenset(("parameter", "string", "number"))
 _DATE_BESIDE_DATETIME: Final = "a comparison of a date with a datetime, which are texts here"
 _RANDOM: Final = "a computation with random(), which may mean SQLite's 64-bit integer. For a fraction, write rand()"
 _FRAMES: Final = frozenset(("rows", "range", "groups"))
+_PART_OF_NAME: Final = re.compile(r'"(?:[^"]|"")*"|`[^`]*`|\[[^]]*]|[^.\s]+')
 _OURS: Final = re.compile(r"(?i)\b(?:pg\d_\w+|django_\w+|julianday|strftime|iif)\(")
 """The functions by which a text shows that it may include the ORM's SQL."""
 
@@ -136,6 +138,7 @@ class Review:
         self._collates = collates and self._is_query
         self._has_outer_join = has_outer_join(whole)
         self._stored: list[tuple[Node, str]] = []
+        self._aliases: list[tuple[int, int, str]] = []
         self._chains: list[Operand] = []
         self._among_floats: set[Node] = set()
         self._blobs = {each for each in descendants(whole) if each.kind == "blob" and not self._defines}
@@ -157,6 +160,7 @@ class Review:
                 self._visit(node, scope.inner[node])
                 if not _names_table(node, before, scope):
                     self._operand(node, scope)
+        self._merge_json(nodes, scope)
         for place, node in enumerate(nodes):
             if node.kind == "name":
                 self._name(node, at(nodes, place - 1), scope)
@@ -176,6 +180,7 @@ class Review:
                 self._exact(chain, scope)
         for node, template in self._stored:
             self._surround(node, template)
+        self.edits += self._aliases  # they follow all that surrounds their columns
         if self._blobs:
             raise refused(self._sql, "a constant such as x'1F', which is bytes here and bits on PostgreSQL")
 
@@ -515,6 +520,29 @@ class Review:
             for each in members:
                 self._surround(each, "pg1_json_value({})")
 
+    def _merge_json(self, nodes: list[Node], scope: Scope) -> None:
+        """Let DISTINCT and the compounds take equal JSON values for one."""
+        if at(nodes, 0).word == "distinct" and is_json(at(nodes, 1), scope):  # of an aggregate
+            self._surround(nodes[1], "({})" + BY_VALUE)
+        for column, has_alias in merged_json(nodes, scope):
+            if column.is_implied:
+                raise refused(self._sql, "DISTINCT or a union of a * with JSON, whose texts SQLite compares")
+            self._surround(column, "({})" + BY_VALUE)
+            if column.kind == "name" and not has_alias:  # the collation would become a part of its name
+                name = _PART_OF_NAME.findall(self._written(column))[-1]
+                self._aliases.append((column.end, column.end, f" AS {name}"))
+
+    def _group_json(self, nodes: list[Node], place: int, scope: Scope) -> None:
+        """Put equal JSON values into one group or partition, for the BY at a place."""
+        select = max((each for each in range(place) if nodes[each].word == "select"), default=0)
+        for term, *rest in items(nodes[place + 1 :], "order", *_AFTER_ORDER):
+            if at(rest, 0).word:  # a condition
+                continue
+            if is_json(term, scope):
+                self._surround(term, "pg1_json_value({})")
+            elif term.kind == "number" and is_json(*_sorted_columns(term, nodes[select:], scope)[0]):
+                self._surround(term, "{}" + BY_VALUE)
+
     def _compare_in_order(self, operands: list[Node], scope: Scope) -> None:
         for each in operands:
             self._refuse(each, scope, _NO_ORDER, "an order")
@@ -546,6 +574,8 @@ class Review:
                 self._refuse(term[0], scope, _NO_ARITHMETIC, "a frame's distance")
         if at(nodes, place - 1).word == "order":
             self._order(nodes, terms, scope)
+        else:
+            self._group_json(nodes, place, scope)
 
     def _order(self, nodes: list[Node], terms: list[list[Node]], scope: Scope) -> None:
         for term in terms:

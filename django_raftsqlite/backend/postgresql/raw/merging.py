@@ -1,0 +1,46 @@
+"""Finds the result columns whose JSON values DISTINCT or a union compares. SQLite would compare their texts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from .outline import COMPOUNDS, Node, at, selected
+from .scopes import Operand, Scope
+
+BY_VALUE: Final = " COLLATE pg1_json"
+"""Makes 1 equal to 1.0, and leaves a result's text as it is."""
+
+
+def merged_json(nodes: list[Node], scope: Scope) -> Iterator[tuple[Node, bool]]:
+    """Yield those columns among a scope's nodes, each with whether it has an alias."""
+    is_compound = any(
+        node.word in COMPOUNDS and at(nodes, place + 1).word != "all" for place, node in enumerate(nodes)
+    )
+    for place, node in enumerate(nodes):
+        if node.word != "select" or not (is_compound or at(nodes, place + 1).word == "distinct"):
+            continue
+        row = scope.results(nodes[place:])[0]
+        has_key = _has_key_of_json(row, node, scope)
+        bare = {column[0] for column in selected(nodes[place:]) if len(column) == 1}
+        for column, _ in row:
+            # In a union, another table may have the same key. But a refusal of its `*` would stop what is right.
+            if is_json(column, scope) and not (has_key and (column.is_implied or not is_compound)):
+                yield column, column not in bare
+
+
+def is_json(node: Node, scope: Scope) -> bool:
+    """Return whether an operand's values are JSON."""
+    return scope.kinds(node) == {"json"}
+
+
+def _has_key_of_json(row: list[Operand], select: Node, scope: Scope) -> bool:
+    """Return whether a row has the primary key of each table whose JSON it has, so that equal rows are the same."""
+    names = [each for each, _ in row if scope.is_column(each)]
+    keyed = {_table(each, select, scope) for each in names if any(field.primary_key for field in scope.fields(each))}
+    return all(each in names and _table(each, select, scope) in keyed for each, _ in row if is_json(each, scope))
+
+
+def _table(column: Node, select: Node, scope: Scope) -> str:
+    """Return the name under which a SELECT knows a column's table."""
+    return column.qualifier or next((each.name for each in scope.in_reach(select) if column.text in each.names), "")
