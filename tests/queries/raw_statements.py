@@ -82,6 +82,7 @@ GRAMMAR = {
         SELECT <integer> FROM <numbers> ORDER BY id
         SELECT id FROM <numbers> WHERE <test> ORDER BY id
         SELECT id FROM <numbers> WHERE <test> ORDER BY id
+        SELECT <extreme> FROM <numbers> ORDER BY id
         SELECT <total> FROM <numbers>
         SELECT <text> FROM deal ORDER BY id
         SELECT count(*) FROM deal WHERE <any> <sign> <any>
@@ -140,6 +141,12 @@ GRAMMAR = {
         round(<real>) ; round(<fraction>, 2) ; round(n * 1.0 / 40, 2) ; floor(<real>) ; sign(<real>)
         <function>(<real>) ; <function>(<real>) ; power(<real>, <real>) ; log(2, <whole>)
     """,
+    "extreme": """
+        weight * <edge> ; <edge> / weight ; weight * <edge> * <edge> ; 1 + 1 / (weight * <edge>) ; weight * weight
+        weight * 7e307 + weight * <edge> ; n / 2 * weight - <edge> ; id - n / 2 + -weight / <edge> * '2'
+        degrees(weight * <edge>) ; weight / id ; weight * CAST('Infinity' AS float) + <edge>
+    """,
+    "edge": "1e308 ; 7e307 ; 1e-200 ; 5e-324 ; 2 ; 0 ; $edge",
     "function": "sqrt ; ln ; log ; log10 ; exp ; acos ; asin ; acosh ; atanh ; sin ; atan ; abs ; ceil",
     "total": "avg(n) ; sum(n) * <whole> ; count(*) * <whole> ; round(avg(n) + 0.125, 2) ; max(<integer>)",
     "test": """
@@ -188,6 +195,7 @@ PARAMETERS: dict[str, list[Any]] = {
     "whole": [0, 3, -2, 33, 2**40, 2**63 - 1],
     "fraction": [0.1, 0.5, 0.3, 2.675, -1.5, D("0.5")],
     "odd": [math.nan, math.inf, D("2.50000000000000000001"), D("9007199254740992.5"), D(10) ** 19, 2.5],
+    "edge": [1e308, -1e308, 1e-200, 3, "2"],
     "word": ["a", "B", "é"],
     "day": [MIDNIGHT.date(), MIDNIGHT],
     "key": [str(KEY)],

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import threading
 from collections.abc import Iterator
 from datetime import UTC, date, datetime, time, timedelta, timezone
@@ -21,7 +22,7 @@ from django_raftsqlite.backend.postgresql.raw import entry, functions
 from tests.support.seeds import choose_seed
 
 from .databases import Databases, as_default, rolled_back
-from .deals import KEY, MIDNIGHT, NOON, ROWS, Deal, databases_with_deals, outcome
+from .deals import KEY, MIDNIGHT, NOON, ROWS, Deal, Gauge, databases_with_deals, outcome
 from .migrating import applied, sql, tables
 from .raw_statements import compared
 from .time_zones import storing_in
@@ -337,6 +338,30 @@ def test_equal_json_values_are_one_and_the_column_keeps_its_name(databases: Data
 def test_distinct_json_keeps_its_floats(databases: Databases) -> None:
     found = databases.same(lambda: json.loads(sql("SELECT DISTINCT facts FROM gauge WHERE id = 1")[0][0]))
     assert found.text == "{'a': 1.0}"
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        "weight * 1e308",
+        "1e308 / weight",
+        "weight * 1e-200 * 1e-200",
+        "weight * 7e307 + 1e308",
+        "degrees(weight * 1e307)",
+    ],
+)
+def test_a_float_out_of_range_is_an_error(databases: Databases, value: str) -> None:
+    assert databases.same(lambda: sql(f"SELECT {value} FROM gauge WHERE id < 3")).text == "raises DataError"
+
+
+def test_infinity_and_long_sums_of_floats_are_no_overflow(databases: Databases) -> None:
+    def ask() -> Any:
+        with rolled_back():
+            Gauge.objects.filter(id=1).update(weight=math.inf)
+            total = " + ".join(["weight"] * 400)
+            return sql(f"SELECT weight * 2, weight / %s, {total} FROM gauge ORDER BY id", [2])
+
+    assert databases.same(ask).value[0] == [math.inf] * 3
 
 
 def test_marked_sql_has_sqlites_meaning_and_a_string_is_no_mark(databases: Databases) -> None:

@@ -64,7 +64,7 @@ REFUSED: Final = {
 RENAMED: Final = {
     "pow": "pg1_power",
     "random": "rand",
-    **{name: f"pg1_{name}" for name in _names("lower lpad power rpad upper")},
+    **{name: f"pg1_{name}" for name in _names("degrees lower lpad power rpad upper")},
 }
 """The functions for which the ORM's own are called."""
 

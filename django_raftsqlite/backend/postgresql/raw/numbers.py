@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from decimal import Decimal
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from django.db import models
 
@@ -99,6 +99,39 @@ def _size_of_column(field: Any) -> int:
     bits = type_of_field(field).bits or 64
     is_counted = isinstance(column_field(field), models.AutoField)
     return min(1 << bits - 1, _LARGEST_COUNTER if is_counted else _OVERFLOW)
+
+
+class Step(NamedTuple):
+    """One ``operator`` of a chain, with the runs of nodes that are its ``left`` and its ``right`` operand."""
+
+    left: list[Node]
+    operator: Node
+    right: list[Node]
+
+
+def float_steps(chain: Node, scope: Scope) -> list[Step]:
+    """Return the steps of a computation that PostgreSQL takes in floats, each after those within it."""
+    if not scope.kinds(chain) <= {"integer", "float"} or any(each.word in _JOINING for each in chain.parts):
+        return []
+    floats = {each for each in chain.parts[::2] if any(map(is_float, scope.fields(each)))}
+    return [
+        step for step in _steps(chain) if step.operator.word != "%" and not floats.isdisjoint(step.left + step.right)
+    ]
+
+
+def _steps(chain: Node) -> Iterator[Step]:
+    start = 0
+    for term in _terms(chain):
+        for place in range(1, len(term), 2):
+            yield Step(term[:place], term[place], [term[place + 1]])
+        if start:
+            yield Step(chain.parts[: start - 1], chain.parts[start - 1], term)
+        start += len(term) + 1
+
+
+def unless_ordinary(copy: str) -> str:
+    """Return the template that computes its operand only if SQLite's ``copy`` of it is infinite, zero or NULL."""
+    return f"ifnull(nullif(nullif(nullif({copy}, 9e999), -9e999), 0), {{}})"
 
 
 def bits_of(node: Node, scope: Scope) -> int | None:

@@ -255,6 +255,7 @@ class Review:
         self._chains.append((chain, scope))
         if any(map(is_float, scope.fields(chain))):
             self._as_float(chain, scope)
+            self._float_steps(chain, scope)
         # What is stored has a check of its own, which finds an overflow that no later step undoes.
         is_stored = len(chain.parts) == 3 and any(node is chain for node, _ in self._stored)
         steps = [] if is_stored else numbers.overflowing(chain, scope)
@@ -263,6 +264,21 @@ class Review:
         if operators & {"+", "-", "*"} and not (is_stored or steps):
             for parameter in self._parameters_among(scope.terms(chain)):
                 parameter.is_unchecked = True
+
+    def _float_steps(self, chain: Node, scope: Scope) -> None:
+        """Compute floats by the ORM's function, which raises DataError for an overflow, an underflow and NaN."""
+        if not (steps := numbers.float_steps(chain, scope)):
+            return
+        operands = chain.parts[::2]
+        computed = [each for each in operands if not _is_constant_or_column(each, scope)]
+        for each in computed:
+            self._surround(each, "{} * 1")  # it may be a text, which only SQLite converts
+        for left, operator, right in steps:
+            self.edits.append((operator.start, operator.end, f", '{operator.word}',"))
+            self._surround(span(left[0], right[-1]), "pg1_float({})")
+        copy = self._sql[chain.start : chain.end]
+        if len(operands) == 2 and not computed and "{}" not in copy:  # most rows then need no call of Python
+            self._surround(chain, numbers.unless_ordinary(copy))
 
     def _as_float(self, node: Node, scope: Scope) -> None:
         """Note that PostgreSQL makes a float of an operand's value, so that its last digits do not count."""
@@ -758,6 +774,10 @@ def _names_table(node: Node, before: Node, scope: Scope) -> bool:
 
 def _is_compound(nodes: list[Node]) -> bool:
     return any(each.word in COMPOUNDS for each in nodes)
+
+
+def _is_constant_or_column(node: Node, scope: Scope) -> bool:
+    return node.kind == "number" or (scope.is_column(node) and len(scope.kinds(node)) == 1)
 
 
 def _is_long(node: Node) -> bool:
