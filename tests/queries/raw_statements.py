@@ -132,7 +132,10 @@ GRAMMAR = {
         <whole> * <whole> / <whole> ; <whole> + <whole> - <whole> ; (<integer>) * <whole> ; mod(<whole>, <whole>)
         <whole> << <whole> ; <whole> >> <whole> ; <whole> & <whole> | <whole> ; ~ <whole> ; ~ <whole> + 1
         <whole> & 7 << 1 ; CAST(<rounded> AS bigint) ; CAST(floor(<rounded>) AS bigint) %% 2
+        CAST(<rounding>(<whole>) AS bigint) %% 2 ; CAST(<rounding>(big / <divisor>) AS bigint) %% 2
     """,
+    "rounding": "floor ; ceil ; trunc",
+    "divisor": "1 ; 1.0 ; 4096",
     "rounded": "weight ; n * 0.5 ; round(n * 0.5) ; round(weight) ; power(2, n) ; coalesce(round(weight), 0) / 4",
     "fraction": "0.5 ; 0.1 ; 1e-1 ; 2.5e+0 ; 2.675 ; 1e2 ; $fraction ; $fraction",
     "real": "<whole> ; <fraction> ; weight ; weight ; weight * <fraction> ; CAST(n AS float) / 2",

@@ -11,7 +11,7 @@ from decimal import Decimal as D
 from typing import Any
 
 import pytest
-from django.db import NotSupportedError, connection, models, transaction
+from django.db import DataError, NotSupportedError, connection, models, transaction
 from django.db import migrations as ops
 from django.db.models import Exists, F, OuterRef, Sum
 from django.db.models.expressions import RawSQL
@@ -362,6 +362,19 @@ def test_infinity_and_long_sums_of_floats_are_no_overflow(databases: Databases) 
             return sql(f"SELECT weight * 2, weight / %s, {total} FROM gauge ORDER BY id", [2])
 
     assert databases.same(ask).value[0] == [math.inf] * 3
+
+
+@pytest.mark.parametrize("value", ["floor(big)", "ceil(big - 2 + 2)", "trunc(big * 1.0)", "floor(9007199254740993)"])
+def test_rounding_an_integer_that_no_float_holds_is_an_error(databases: Databases, value: str) -> None:
+    theirs, ours = databases.answers(lambda: sql(f"SELECT {value} FROM tally"))
+    assert theirs.error is None
+    assert isinstance(ours.error, DataError)
+    assert "/* sqlite */" in str(ours.error)
+
+
+@pytest.mark.parametrize("value", ["floor(big - 2)", "floor(big / 10)", "floor(sum(big) OVER ())"])
+def test_rounding_a_smaller_integer_or_a_sum_is_exact(databases: Databases, value: str) -> None:
+    assert databases.same(lambda: int(sql(f"SELECT {value} FROM tally WHERE id = 1")[0][0])).error is None
 
 
 def test_marked_sql_has_sqlites_meaning_and_a_string_is_no_mark(databases: Databases) -> None:

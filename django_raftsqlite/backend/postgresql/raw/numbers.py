@@ -21,6 +21,8 @@ LARGEST_PARAMETER: Final = 2**62
 _LARGEST_COUNTER: Final = 2**61
 """The size that no automatic id reaches, and no counter of a recursive query."""
 _OVERFLOW: Final = 2**63
+_INEXACT: Final = 2**53
+"""The size from which one float stands for several integers."""
 _MOST_CHECKS: Final = 16
 """A longer computation has only its result checked, since SQLite limits the depth of an expression."""
 _JOINING: Final = frozenset(("||", "->", "->>"))
@@ -38,6 +40,21 @@ def within(low: str, high: str | None, error: str) -> str:
 
 INTEGER_RESULT: Final = within(f"-{_OVERFLOW}.0", f"{_OVERFLOW}.0", "pg1_integer(1e19, 64)")
 """A result that raises DataError if it has left the integers, where SQLite goes on with a float."""
+ROUNDED_RESULT: Final = within(
+    f"-{_INEXACT}",
+    f"{_INEXACT}",
+    "pg1_parse('float', 'over 53 bits, which SQLite rounds in another way. Allow it with /* sqlite */')",
+)
+"""A result of floor() that raises DataError if a float may not hold it. PostgreSQL's is a float for an integer."""
+
+
+def may_exceed_floats(node: Node, scope: Scope) -> bool:
+    """Return whether an operand is computed from integers, and can have more digits than a float."""
+    fields = scope.fields(node)
+    others = [each for each in fields if each is not FRACTION]
+    if (fields and not others) or any(each is WHOLE or kind_of(each) != "integer" for each in others):
+        return False
+    return _size(node, scope, frozenset()) >= _INEXACT
 
 
 def overflowing(chain: Node, scope: Scope) -> list[Node]:

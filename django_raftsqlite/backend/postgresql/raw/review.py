@@ -372,6 +372,9 @@ class Review:
             self._round(call, *scope.arguments(call)[0], has_places=len(arguments) > 1)
         elif call.text == "mod" and len(arguments) == 2:
             self._remainder(call, scope)
+        elif call.text in functions.ROUNDING - {"sign"}:
+            if any(numbers.may_exceed_floats(*each) for each in scope.arguments(call)):
+                self._surround(call, numbers.ROUNDED_RESULT)
         elif call.text in functions.OF_FLOATS:
             for each, inner in scope.arguments(call):
                 self._as_float(each, inner)
