@@ -377,6 +377,22 @@ def test_rounding_a_smaller_integer_or_a_sum_is_exact(databases: Databases, valu
     assert databases.same(lambda: int(sql(f"SELECT {value} FROM tally WHERE id = 1")[0][0])).error is None
 
 
+def test_a_jsonb_column_without_a_model_is_compared_by_value(databases: Databases) -> None:
+    def ask() -> Any:
+        with rolled_back():
+            sql("CREATE TABLE own (facts jsonb)")
+            rows = """('{"b": 1, "a": 2}'), ('{"a":2.0,"b":1}'), ('[ "x" ]'), ('3')"""
+            sql(f"INSERT INTO own VALUES {rows} /* sqlite */")
+            wanted = ('{"a": 2, "b": 1}', '["x"]', "3.0")
+            found = [sql("SELECT count(*) FROM own WHERE facts = %s", [each])[0][0] for each in wanted]
+            found += sql("""SELECT count(*) FROM own WHERE facts = '["x"]'""")[0]
+            for rows in ("facts FROM own GROUP BY 1", "1 FROM own GROUP BY facts", "DISTINCT facts FROM own"):
+                found.append(len(sql(f"SELECT {rows}")))
+            return found
+
+    assert databases.same(ask).value == [2, 1, 1, 1, 3, 3, 3]
+
+
 def test_marked_sql_has_sqlites_meaning_and_a_string_is_no_mark(databases: Databases) -> None:
     with as_default(databases.here):
         assert ids("/* sqlite */ code LIKE 'secret' AND price / 4 = 2") == [(1,)]

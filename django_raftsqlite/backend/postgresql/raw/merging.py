@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from .outline import COMPOUNDS, Node, at, selected
-from .scopes import Operand, Scope
+from .scopes import Operand, Scope, kind_of
 
-BY_VALUE: Final = " COLLATE pg1_json"
+_BY_VALUE: Final = " COLLATE pg1_json"
 """Makes 1 equal to 1.0, and leaves a result's text as it is."""
 
 
@@ -32,6 +32,21 @@ def merged_json(nodes: list[Node], scope: Scope) -> Iterator[tuple[Node, bool]]:
 def is_json(node: Node, scope: Scope) -> bool:
     """Return whether an operand's values are JSON."""
     return scope.kinds(node) == {"json"}
+
+
+def is_loose_json(node: Node, scope: Scope) -> bool:
+    """Return whether an operand can be JSON from a table without a model, whose rows may have any spelling."""
+    return any(kind_of(each) == "json" and not hasattr(each, "model") for each in scope.fields(node))
+
+
+def equality_key(node: Node, scope: Scope) -> str:
+    """Return the template that gives one text for all equal JSON values of an operand."""
+    return "pg1_json_value(pg1_json({}))" if is_loose_json(node, scope) else "pg1_json_value({})"
+
+
+def by_value(node: Node, scope: Scope) -> str:
+    """Return the template that gives an operand's JSON with the collation, which needs the ORM's order of keys."""
+    return ("pg1_json({})" if is_loose_json(node, scope) else "({})") + _BY_VALUE
 
 
 def _has_key_of_json(row: list[Operand], select: Node, scope: Scope) -> bool:

@@ -19,7 +19,7 @@ from ..tried_packages import TREE_SEPARATOR
 from . import functions, numbers
 from .functions import DATE, FLOAT, FRACTION, INTEGER, WHOLE
 from .joins import joins
-from .merging import BY_VALUE, is_json, merged_json
+from .merging import by_value, equality_key, is_json, is_loose_json, merged_json
 from .numbers import DIVISOR, is_float
 from .outline import COMPOUNDS, NOTHING, Node, at, descendants, is_query, items, outline, span
 from .parameters import Parameter, Peers
@@ -532,21 +532,20 @@ class Review:
         """Compare JSON by its value, for which 1.0 is 1. A constant without a digit has only one text."""
         if not any("json" in scope.kinds(each) for each, scope in operands) or self._defines:
             return
-        members = [found for each, scope in operands for found, _ in _members(each, scope) if found.is_operand]
-        if len(members) > 1 and not all(
-            each.kind == "string" and not re.search(r"\d", each.text) for each in members[1:]
-        ):
-            for each in members:
-                self._surround(each, "pg1_json_value({})")
+        members = [found for each, scope in operands for found in _members(each, scope) if found[0].is_operand]
+        has_one_text = all(each.kind == "string" and not re.search(r"\d", each.text) for each, _ in members[1:])
+        if len(members) > 1 and (is_loose_json(*members[0]) or not has_one_text):
+            for each, scope in members:
+                self._surround(each, equality_key(each, scope))
 
     def _merge_json(self, nodes: list[Node], scope: Scope) -> None:
         """Let DISTINCT and the compounds take equal JSON values for one."""
         if at(nodes, 0).word == "distinct" and is_json(at(nodes, 1), scope):  # of an aggregate
-            self._surround(nodes[1], "({})" + BY_VALUE)
+            self._surround(nodes[1], by_value(nodes[1], scope))
         for column, has_alias in merged_json(nodes, scope):
             if column.is_implied:
                 raise refused(self._sql, "DISTINCT or a union of a * with JSON, whose texts SQLite compares")
-            self._surround(column, "({})" + BY_VALUE)
+            self._surround(column, by_value(column, scope))
             if column.kind == "name" and not has_alias:  # the collation would become a part of its name
                 name = _PART_OF_NAME.findall(self._written(column))[-1]
                 self._aliases.append((column.end, column.end, f" AS {name}"))
@@ -558,9 +557,17 @@ class Review:
             if at(rest, 0).word:  # a condition
                 continue
             if is_json(term, scope):
-                self._surround(term, "pg1_json_value({})")
-            elif term.kind == "number" and is_json(*_sorted_columns(term, nodes[select:], scope)[0]):
-                self._surround(term, "{}" + BY_VALUE)
+                self._surround(term, equality_key(term, scope))
+            elif term.kind == "number":
+                self._group_by_position(term, *_sorted_columns(term, nodes[select:], scope)[0])
+
+    def _group_by_position(self, term: Node, column: Node, scope: Scope) -> None:
+        if not is_json(column, scope):
+            return
+        if column.kind == "name":
+            self.edits.append((term.start, term.end, equality_key(column, scope).format(self._written(column))))
+        else:
+            self._surround(column, by_value(column, scope))
 
     def _compare_in_order(self, operands: list[Node], scope: Scope) -> None:
         for each in operands:

@@ -32,6 +32,7 @@ _DECLARED: Final[dict[str, Any]] = {
     **dict.fromkeys(("int", "integer", "smallint"), models.AutoField),  # its column, too, may hold 64 bits
     "bigint": models.BigIntegerField,
     "num": models.DecimalField,  # of CREATE TABLE AS, which declares dates so too
+    "jsonb": models.JSONField,
     "date": models.DateField,
     "time": models.TimeField,
 }
