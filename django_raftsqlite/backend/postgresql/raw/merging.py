@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from .outline import COMPOUNDS, Node, at, selected
+from .outline import COMPOUNDS, Node, at, descendants, is_star, selected
 from .scopes import Operand, Scope, kind_of
 
 _BY_VALUE: Final = " COLLATE pg1_json"
@@ -27,6 +27,23 @@ def merged_json(nodes: list[Node], scope: Scope) -> Iterator[tuple[Node, bool]]:
             # In a union, another table may have the same key. But a refusal of its `*` would stop what is right.
             if is_json(column, scope) and not (has_key and (column.is_implied or not is_compound)):
                 yield column, column not in bare
+
+
+def end_for_groups(nodes: list[Node], scope: Scope) -> int | None:
+    """Return where a GROUP BY can follow a lone SELECT DISTINCT of plain columns, and None for any other query.
+
+    A group costs one call of Python for each row, while the collation parses both texts of each comparison.
+    """
+    words = [each.word for each in nodes]
+    columns = selected(nodes)
+    if words[:2] != ["select", "distinct"] or {"group", "having", ";", *COMPOUNDS}.intersection(words[:-1]):
+        return None
+    may_aggregate = any(each.kind == "call" for column in columns for part in column for each in descendants(part))
+    is_computed = any(is_json(each, scope) and not scope.is_column(each) for each, _ in scope.results(nodes)[0])
+    if may_aggregate or is_computed or any(map(is_star, columns)):
+        return None
+    after = next((place for place, word in enumerate(words) if word in {"order", "limit", ";"}), len(nodes))
+    return nodes[after - 1].end
 
 
 def is_json(node: Node, scope: Scope) -> bool:

@@ -19,7 +19,7 @@ from ..tried_packages import TREE_SEPARATOR
 from . import functions, numbers
 from .functions import DATE, FLOAT, FRACTION, INTEGER, WHOLE
 from .joins import joins
-from .merging import by_value, equality_key, is_json, is_loose_json, merged_json
+from .merging import by_value, end_for_groups, equality_key, is_json, is_loose_json, merged_json
 from .numbers import DIVISOR, is_float
 from .outline import COMPOUNDS, NOTHING, Node, at, descendants, is_query, items, outline, span
 from .parameters import Parameter, Peers
@@ -138,7 +138,7 @@ class Review:
         self._collates = collates and self._is_query
         self._has_outer_join = has_outer_join(whole)
         self._stored: list[tuple[Node, str]] = []
-        self._aliases: list[tuple[int, int, str]] = []
+        self._endings: list[tuple[int, int, str]] = []
         self._chains: list[Operand] = []
         self._among_floats: set[Node] = set()
         self._blobs = {each for each in descendants(whole) if each.kind == "blob" and not self._defines}
@@ -180,7 +180,7 @@ class Review:
                 self._exact(chain, scope)
         for node, template in self._stored:
             self._surround(node, template)
-        self.edits += self._aliases  # they follow all that surrounds their columns
+        self.edits += self._endings  # they follow all that surrounds an operand
         if self._blobs:
             raise refused(self._sql, "a constant such as x'1F', which is bytes here and bits on PostgreSQL")
 
@@ -192,6 +192,7 @@ class Review:
             self._arguments(node, scope.inner[node])
             self._typed_call(node, scope.inner[node])
             self._mathematics(node, scope.inner[node])
+            self._distinct_argument(node, scope.inner[node])
         elif node.kind == "case" and at(node.parts, 0).is_operand:
             tested = [node.parts[0], *(each for before, each in pairwise(node.parts) if before.word == "when")]
             self._compare_values([(each, scope.inner[node]) for each in tested])
@@ -540,15 +541,27 @@ class Review:
 
     def _merge_json(self, nodes: list[Node], scope: Scope) -> None:
         """Let DISTINCT and the compounds take equal JSON values for one."""
-        if at(nodes, 0).word == "distinct" and is_json(at(nodes, 1), scope):  # of an aggregate
-            self._surround(nodes[1], by_value(nodes[1], scope))
-        for column, has_alias in merged_json(nodes, scope):
+        merged = list(merged_json(nodes, scope))
+        if merged and (end := end_for_groups(nodes, scope)):
+            keys = (
+                equality_key(each, scope).format(self._written(each)) if is_json(each, scope) else str(place)
+                for place, (each, _) in enumerate(scope.results(nodes)[0], start=1)
+            )
+            self._endings.append((end, end, f" GROUP BY {', '.join(keys)}"))
+            return
+        for column, has_alias in merged:
             if column.is_implied:
                 raise refused(self._sql, "DISTINCT or a union of a * with JSON, whose texts SQLite compares")
             self._surround(column, by_value(column, scope))
             if column.kind == "name" and not has_alias:  # the collation would become a part of its name
                 name = _PART_OF_NAME.findall(self._written(column))[-1]
-                self._aliases.append((column.end, column.end, f" AS {name}"))
+                self._endings.append((column.end, column.end, f" AS {name}"))
+
+    def _distinct_argument(self, call: Node, scope: Scope) -> None:
+        is_distinct = at(call.parts[0].parts, 0).word == "distinct"
+        for each, inner in scope.arguments(call)[:1] if is_distinct else ():
+            if is_json(each, inner):
+                self._surround(each, equality_key(each, inner) if call.text == "count" else by_value(each, inner))
 
     def _group_json(self, nodes: list[Node], place: int, scope: Scope) -> None:
         """Put equal JSON values into one group or partition, for the BY at a place."""
