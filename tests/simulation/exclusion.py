@@ -51,13 +51,14 @@ class MutualExclusion:
 
     def _note(self, locks):
         known, rows = self._since.get(locks.name, {}), [row for row, mode in locks._held.items() if mode & LOCKED]
+        rows = [_in_passing(locks, row[0]) if row in locks._passing else row for row in rows]
         self._since[locks.name] = {row: known.get(row, self._world.now) for row in rows}
         return self._since[locks.name]
 
     def _commit(self, owner, rows, end):
         for (table, key), start in rows.items():
             for other, other_key, other_start, other_end in self._committed[table]:
-                is_same = other != owner and (key == other_key or WHOLE in (key, other_key))
+                is_same = other != owner and _overlap(key, other_key)
                 if is_same and start < other_end and other_start < end:
                     self._violation = f"{owner} and {other} both held {key} of {table} at {max(start, other_start)}"
             self._committed[table].append((owner, key, start, end))
@@ -66,3 +67,16 @@ class MutualExclusion:
         """Raise Violation if two transactions have overlapped."""
         if self._violation:
             raise Violation(self._violation)
+
+
+def _in_passing(locks, table):
+    """Return a lock on all of a table but the keys that others had when the write lease began."""
+    return table, frozenset(key for name, key in locks._others if name == table)
+
+
+def _overlap(first, second):
+    if isinstance(first, frozenset):
+        return second not in first
+    if isinstance(second, frozenset):
+        return first not in second
+    return first == second or WHOLE in (first, second)

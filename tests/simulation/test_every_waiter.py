@@ -7,7 +7,7 @@ import pytest
 
 from django_raftsqlite.core.exceptions import IntegrityError, TransactionConflict
 from django_raftsqlite.core.sqlite import lock_modes
-from django_raftsqlite.core.sqlite.dry_run import touched_rows
+from django_raftsqlite.core.sqlite.dry_run import locking, touched_rows
 from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE
 from tests.support.seeds import choose_seed
 
@@ -27,22 +27,45 @@ JOBS = {
 
 
 @pytest.fixture(autouse=True)
-def three_rows_lock_their_table():
+def three_rows_are_too_many_to_lock():
     with mock.patch.object(lock_modes, "MAX_ROWS", 2), mock.patch.object(touched_rows, "LARGE_ROWS", 2):
         yield
 
 
+@pytest.fixture
+def no_job_passes():
+    """Make a large statement wait for its table, as it does if it cannot tell that it meets no other's row."""
+    with mock.patch.object(locking, "passes", lambda *_: False):
+        yield
+
+
+def begin_checkouts(cluster, random):
+    cluster.do(cluster.first, atomic(cluster, OLD_ROWS))
+    visitors = [keep_busy(cluster, random.choice(cluster.machines), atomic(cluster, CREATE, 0.3))]
+    for customer in (FIRST, SECOND, THIRD):
+        checkout = atomic(cluster, customer, CREATE, random.uniform(1.0, 2.5))
+        visitors.append(keep_busy(cluster, random.choice(cluster.machines), checkout))
+        cluster.let_pass(random.uniform(0.2, 0.6))
+    return visitors
+
+
+@pytest.mark.parametrize("kind", ["an import", "an update", "a delete", "an update after a row lock"])
+def test_a_job_of_any_size_waits_for_no_checkout_that_has_other_rows(kind):
+    random = Random(choose_seed())
+    with scripted(random.getrandbits(32)) as cluster:
+        visitors = begin_checkouts(cluster, random)
+        job = cluster.do(random.choice(cluster.machines), atomic(cluster, *JOBS[kind][0]))
+        assert isinstance(job.result, list) and job.seconds < 0.3
+        cluster.let_pass(3.0)
+        assert [each.result for each in visitors if each.over] == []
+
+
 @pytest.mark.parametrize("kind", JOBS)
-def test_a_job_and_all_visitors_are_served_although_checkouts_never_pause(kind):
+def test_a_job_and_all_visitors_are_served_although_checkouts_never_pause(no_job_passes, kind):
     random = Random(choose_seed())
     steps, mode = JOBS[kind]
     with scripted(random.getrandbits(32)) as cluster:
-        cluster.do(cluster.first, atomic(cluster, OLD_ROWS))
-        visitors = [keep_busy(cluster, random.choice(cluster.machines), atomic(cluster, CREATE, 0.3))]
-        for customer in (FIRST, SECOND, THIRD):
-            checkout = atomic(cluster, customer, CREATE, random.uniform(1.0, 2.5))
-            visitors.append(keep_busy(cluster, random.choice(cluster.machines), checkout))
-            cluster.let_pass(random.uniform(0.2, 0.6))
+        visitors = begin_checkouts(cluster, random)
         job = cluster.begin(random.choice(cluster.machines), atomic(cluster, *steps, mode=mode))
         cluster.wait(lambda: job.over, 10.0, "the job has committed")
         assert isinstance(job.result, list)
@@ -50,7 +73,7 @@ def test_a_job_and_all_visitors_are_served_although_checkouts_never_pause(kind):
         assert [each.result for each in visitors if each.over] == []
 
 
-def test_a_job_that_waits_for_its_table_behind_a_long_transaction_lets_visitors_pass():
+def test_a_job_that_waits_for_its_table_behind_a_long_transaction_lets_visitors_pass(no_job_passes):
     with scripted() as cluster:
         cluster.do(cluster.first, atomic(cluster, OLD_ROWS))
         holder = hold(cluster, cluster.second, CREATE, 8.0)
@@ -61,7 +84,7 @@ def test_a_job_that_waits_for_its_table_behind_a_long_transaction_lets_visitors_
         assert results(cluster, holder, job) == [[5], []]
 
 
-def test_a_transaction_passes_a_job_that_waits_for_its_table_if_queueing_would_be_a_deadlock():
+def test_a_transaction_passes_a_job_that_waits_for_its_table_if_queueing_would_be_a_deadlock(no_job_passes):
     with scripted() as cluster, mock.patch("django_raftsqlite.core.node.rows.lock_queues.BLOCKING_SECONDS", 30.0):
         cluster.do(cluster.first, atomic(cluster, OLD_ROWS))
         in_table = hold(cluster, cluster.second, CREATE, 1.0, FIRST)

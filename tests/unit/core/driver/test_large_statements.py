@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from django_raftsqlite.core.exceptions import IntegrityError
+from django_raftsqlite.core.exceptions import IntegrityError, TransactionConflict
+from django_raftsqlite.core.node.api import Urgency
+from django_raftsqlite.core.sqlite import lock_modes
 from django_raftsqlite.core.sqlite.dry_run import reread_rows, touched_rows
 from django_raftsqlite.core.sqlite.lock_modes import WHOLE
+from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE_SKIP_LOCKED
 from tests.support.deadlines import scaled
 
 from .busy_shop import ADD, VISIT, begin, paused, site, work_until_done
@@ -144,3 +147,76 @@ def test_it_waits_for_its_whole_table_if_the_rowids_do_not_name_all_its_rows(sit
     assert not job.done()
     holder.commit()
     job.result(scaled(5)).commit()
+
+
+@pytest.fixture
+def passing(site):
+    """A checkout, and a job that has the write lease and has updated many other rows of the same table."""
+    checkout = paused(site, FIRST, ADD)
+    return checkout, begin(site, JOBS["an update"][0])
+
+
+def test_a_statement_of_more_rows_than_can_be_locked_passes_the_others_too(site, monkeypatch):
+    monkeypatch.setattr(lock_modes, "MAX_ROWS", 10)
+    checkout = paused(site, FIRST, ADD)
+    site.start(site.worker().execute, JOBS["an update"][0]).result(0)
+    checkout.commit()
+    assert site.rows("SELECT n, count(*) FROM item GROUP BY n") == [(0, 751), (1, 1), (5, 751), (7, 1)]
+
+
+@pytest.mark.parametrize("later", [FIRST, "UPDATE item SET n = n + 1 WHERE id % 2 = 1"])
+def test_after_passing_the_others_rows_it_still_waits_for_them(site, passing, later):
+    checkout, job = passing
+    waiter = site.start(job.execute, later)
+    assert not waiter.done() and not locks_a_table(site)
+    checkout.commit()
+    waiter.result(scaled(5))
+    job.commit()
+    assert site.rows("SELECT n FROM item WHERE id < 3") == [(2,), (5,)]
+
+
+def test_after_passing_the_others_rows_it_still_skips_them(passing):
+    _, job = passing
+    assert job.execute(f"SELECT id FROM item ORDER BY id LIMIT 2 {FOR_UPDATE_SKIP_LOCKED}").fetchall() == [(2,), (3,)]
+
+
+def test_it_locks_its_rows_before_it_lets_writers_pass(site, passing):
+    checkout, job = passing
+    job.transaction.yield_lock(Urgency.NOW)
+    checkout.commit()
+    waiter = site.start(site.worker().execute, SECOND)
+    assert not waiter.done() and not locks_a_table(site)
+    job.commit()
+    waiter.result(scaled(5))
+    assert site.rows("SELECT n FROM item WHERE id < 3") == [(1,), (6,)]
+
+
+def test_it_fails_if_it_must_let_writers_pass_and_can_lock_neither_its_rows_nor_its_table(site, passing, monkeypatch):
+    checkout, job = passing
+    monkeypatch.setattr(lock_modes, "MAX_ROWS", 10)
+    job.transaction.yield_lock(Urgency.NOW)
+    with pytest.raises(TransactionConflict):
+        job.commit()
+    checkout.commit()
+    assert site.rows("SELECT n FROM item WHERE id < 3") == [(1,), (0,)]
+
+
+@pytest.mark.parametrize(("code", "waits"), [("code 1", False), ("code 1400", True)])
+def test_an_update_finds_the_others_locks_in_a_table_whose_key_is_no_rowid(site, code, waits):
+    site.rows("CREATE TABLE coded (code TEXT PRIMARY KEY, n)")
+    site.rows("INSERT INTO coded SELECT 'code ' || id, id FROM item")
+    holder = paused(site, f"UPDATE coded SET n = n WHERE code = '{code}'")
+    job = site.start(site.worker().execute, "UPDATE coded SET n = 0 WHERE n > 1")
+    assert job.done() != waits
+    holder.commit()
+    assert job.result(scaled(5)).rowcount == 1502
+
+
+def test_a_large_insert_waits_for_a_parent_that_is_being_deleted(site):
+    holder = paused(site, "DELETE FROM item WHERE id = 3")
+    job = begin(site, "INSERT INTO line (item) SELECT 3 FROM item WHERE id > 3")
+    commit = site.start(job.commit)
+    assert not commit.done()
+    holder.commit()
+    with pytest.raises(IntegrityError):
+        commit.result(scaled(5))

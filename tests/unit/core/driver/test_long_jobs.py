@@ -81,7 +81,8 @@ def test_a_jobs_notices_neither_keep_the_write_lock_nor_get_ids_before_its_commi
 def test_a_write_whose_trigger_sends_a_notice_is_not_taken_for_that_notice(site):
     notify = "INSERT INTO raftsqlite_notices (channel, payload) VALUES ('changed', NEW.id)"
     site.plain.executescript(f"{NOTICES}; CREATE TRIGGER notifies AFTER UPDATE ON item BEGIN {notify}; END")
-    job = site.begin(FIRST)
+    job = paused(site, FIRST)
+    site.rows(VISIT)
     job.commit()
     assert site.rows("SELECT name, n FROM item") == [("a", 1), ("b", 0), ("c", 0)]
     assert site.rows("SELECT channel, payload FROM raftsqlite_notices") == [("changed", 1)]
