@@ -143,6 +143,13 @@ class RowLocks:
         }
         return [lock for lock in distinct if lock in uncovered]
 
+    def had_before_statement(self, locks: Sequence[RowLock]) -> bool:
+        """Return whether an earlier statement has locked the row or the table of one of some locks."""
+        keys = {lock[:2] for lock in locks}
+        keys.update([(table, WHOLE) for table in {"", *(lock.table for lock in locks)}])
+        keys.difference_update(key for key, before in self._journal[self.statement_mark :] if not before)
+        return any(map(self._held.__contains__, keys))
+
     def hold_passing(self, tables: Iterable[RowLock]) -> None:
         """Take some tables without the rows that others have there. Needs the lease."""
         self._passing += self._hold(tables)

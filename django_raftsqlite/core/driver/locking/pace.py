@@ -86,10 +86,13 @@ class JobPace:
         self._overhead = 0.0
 
     def replayed_under_lease(self, seconds: float) -> None:
-        """Record how long it took to replay the write set on the speculative connection."""
+        """Record how long it took to replay the write set. A plain INSERT may have put that off."""
         if self._pause is not None:
             self._cost = self._pause + seconds
             self._pause = None
+            self._works_since = monotonic()
+        elif seconds > self._cost:
+            self._cost = seconds
             self._works_since = monotonic()
 
     def let_writers_finish(self, node: Node) -> None:

@@ -70,6 +70,8 @@ class LockingStatement:
         self.runs = 0
         self.free_seconds = 0.0  # of the last run, by which the statement's deadline is postponed
         self._key = _only_key(statement.sql) if len(statement.sql) <= MAX_CACHED_LENGTH else None
+        self.is_plain_insert = self._key == ""
+        self.needs_write_set = False  # whether it has met a row that its transaction may have written
         self.is_current = False
         self._locks = locks
         self.nowait = nowait

@@ -110,7 +110,8 @@ class WriteSet:
     compares their changes, and they are committed under the write lease. ``base`` is the state on which the
     speculative connection last ran them all. The marks of the open ``savepoints`` are places in ``writes``.
 
-    ``given_ids`` has the automatic ids that the application may know, even after a rollback.
+    ``given_ids`` has the automatic ids that the application may know, even after a rollback. ``last_ids`` has the
+    highest id, automatic or not, to which the writes have raised each table's counter.
     """
 
     def __init__(self, savepoints: list[Savepoint]) -> None:
@@ -118,6 +119,7 @@ class WriteSet:
         self.dependent: list[Write] = []
         self.savepoints = savepoints
         self.given_ids: dict[NewIds, object] = {}
+        self.last_ids: dict[str, int] = {}
         self.base: Base | None = None
         self.size = 0
         self.unmerged = 0

@@ -38,12 +38,12 @@ class ViewRunner:
         node, activity, deadline, _, write_set, locks, pace = self._writing
         waited = locks.waited
         run.is_current |= not self._await_read_level(barrier=run.needs_barrier)
-        with self.view.borrowed() as view:
+        with self.view.borrowed(run) as view:
             applied = view.committed.applied
             if not writes:
                 run.run(view.execute)
                 deadline.postpone(run.free_seconds)
-            elif not self._write_on(view, run):
+            elif not self._write_on(view, run) or self.view.lacked_writes(run):
                 return None
             if run.lacked_barrier(view.committed):
                 self.forget_view()

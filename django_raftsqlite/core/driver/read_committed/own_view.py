@@ -8,6 +8,9 @@ from contextlib import contextmanager
 from ...common.clock import monotonic
 from ...sqlite.dry_run.touched_rows import LargeWrite
 from ...sqlite.dry_run.views import View
+from ...sqlite.entry import RowLock
+from ...sqlite.lock_modes import SHARED
+from ..locking.statements import LockingStatement
 from .writing import Writing
 
 
@@ -18,6 +21,9 @@ class NeedsSpeculation(Exception):
 class OwnView:
     """The view that has a transaction's write set. It is borrowed for each statement, and replayed if it is gone.
 
+    A job's plain INSERT needs no replay, since earlier writes matter only if it collides with them, and its locks show
+    that. So an import runs on a *partial* view, and takes no longer for each row as it grows.
+
     ``on_replay`` is told how many seconds each replay took. The thread that holds the transaction's mutex owns the
     object.
     """
@@ -26,7 +32,8 @@ class OwnView:
         self._writing = writing
         self._on_replay = on_replay
         self._view: View | None = None
-        self._content = object()  # the name by which a view with the whole write set is found
+        self._content = object()  # the name by which a view with the whole write set, or its end, is found
+        self._is_partial = False
 
     @property
     def is_borrowed(self) -> bool:
@@ -34,20 +41,15 @@ class OwnView:
         return self._view is not None
 
     @contextmanager
-    def borrowed(self) -> Iterator[View]:
-        """Lend a view of the newest state with the write set."""
-        node, activity, _, lease, write_set, _, _ = self._writing
+    def borrowed(self, run: LockingStatement | None = None) -> Iterator[View]:
+        """Lend a view of the newest state, with as much of the write set as a statement needs."""
+        node, activity, _, lease, _, _, _ = self._writing
         try:
-            view = node.views.borrow(activity, self._content, lease.pragmas)
-            self._view = view
+            view = self._view = node.views.borrow(activity, self._content, lease.pragmas)
+            if self._is_partial and view.content is self._content and not self._needs_no_replay(view, run):
+                view.reset(lease.pragmas)
             if view.content is not self._content:
-                self._writing.note_state(view.committed)
-                if write_set.writes:
-                    began = monotonic()
-                    write_set.merge()
-                    write_set.replay(view.execute, write_set.writes, is_same_state=False)
-                    self._on_replay(monotonic() - began)
-                view.content = self._content
+                self._fill(view, run)
             yield view
         except BaseException as error:
             if not isinstance(error, NeedsSpeculation | LargeWrite):
@@ -55,6 +57,40 @@ class OwnView:
             raise
         finally:
             self.give_back()
+
+    def _fill(self, view: View, run: LockingStatement | None) -> None:
+        write_set = self._writing.write_set
+        self._writing.note_state(view.committed)
+        self._is_partial = bool(write_set.writes) and self._needs_no_replay(view, run)
+        if self._is_partial:
+            for table, last in write_set.last_ids.items():
+                view.continue_ids_from(table, last + 1)
+        elif write_set.writes:
+            began = monotonic()
+            write_set.merge()
+            write_set.replay(view.execute, write_set.writes, is_same_state=False)
+            self._on_replay(monotonic() - began)
+        view.content = self._content
+
+    def _needs_no_replay(self, view: View, run: LockingStatement | None) -> bool:
+        if run is None or not run.is_plain_insert or run.needs_write_set:
+            return False
+        is_import = self._writing.activity.is_job and not self._writing.write_set.dependent
+        return is_import and view.only_adds_rows(run.statement.sql)
+
+    def lacked_writes(self, run: LockingStatement) -> bool:
+        """Return whether a statement must run again, since the writes that the view lacks may affect its outcome."""
+        if not self._is_partial:
+            return False
+        _, _, _, _, write_set, locks, _ = self._writing
+        if run.access_set is None or locks.had_before_statement(run.needed):
+            run.needs_write_set = True
+            self.forget()
+            return True
+        if run.access_set.references and not write_set.may_violate_foreign_keys:  # it may have deleted a parent
+            parents = [RowLock(table, key, SHARED) for *_, table, key in run.access_set.references if key is not None]
+            write_set.may_violate_foreign_keys = locks.had_before_statement(parents)
+        return False
 
     def begin_write(self, view: View) -> None:
         """Note that the view no longer has exactly the write set, until :meth:`end_write`."""

@@ -213,6 +213,8 @@ class ReadCommittedTransaction(Transaction):
         if result.lastrowid is not None:
             self.inserted = Inserted(result.lastrowid, is_provisional=write.access_set.hides_rowid)
             write.inserted = self.inserted
+        if (ids := result.new_ids) is not None and ids.reservable:
+            self._write_set.last_ids[ids.table] = ids.last
         self.provisional_rowids.update(write.access_set.provisional)
         self._write_set.add(write)
         self.activity.add_work(max(locked, result.rowcount))

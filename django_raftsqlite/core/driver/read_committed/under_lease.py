@@ -123,12 +123,14 @@ class LeaseRunner:
 
     def _run_on_view(self, run: LockingStatement, *, writes: bool) -> Write | None:
         self._keep_session_alive()
-        with self.view.borrowed() as view:
+        with self.view.borrowed(run) as view:
             if view.committed is not self._confirmed:
                 self._confirm_state(view.committed)
             if writes:
                 self.view.begin_write(view)
             self._try_on(view, run, writes=writes)
+            if self.view.lacked_writes(run):
+                return None
             write = self._lock(run, writes=writes, in_transaction=view.in_transaction)
             if writes and write is not None:
                 self.view.end_write(view)
@@ -174,6 +176,7 @@ class LeaseRunner:
         self._has_run = True
         self.applied = committed.applied
         self._writing.write_set.base = self._session.base
+        self._writing.pace.replayed_under_lease(0.0)  # for a view that has needed no replay
 
     def _note_replay_on_view(self, seconds: float) -> None:
         _, _, deadline, lease, _, _, pace = self._writing

@@ -139,6 +139,13 @@ class View:
         """Return whether a statement names a function, collation or module of the project or of an extension."""
         return bool(self._foreign) and not self._foreign.isdisjoint(scan(sql).words)
 
+    def only_adds_rows(self, sql: str) -> bool:
+        """Return whether an INSERT's rows and ids depend on no other row, unless they collide with it."""
+        table = self._keys_of(target_table(sql))
+        if table is None or not table.is_plain or table.name.startswith(PREFIX) or self.names_foreign_code(sql):
+            return False
+        return table.reservable or not table.is_named_by_rowid
+
     def mark(self) -> None:
         """Set the point to which :meth:`undo` returns."""
         self._connection.execute("RELEASE mark; SAVEPOINT mark" if self._can_undo else "SAVEPOINT mark")
