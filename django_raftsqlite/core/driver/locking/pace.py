@@ -19,9 +19,10 @@ QUIET_SECONDS = 0.02
 """The time without a log entry after which the writers who have passed seem to be done."""
 OVERHEAD_SHARE = 0.2
 """The share of its time that a long transaction may spend on replays and lock requests before it takes the lease."""
+ESCALATED_FACTOR = 3
+"""How many times as long a large statement takes at least if its rows are recorded."""
 _COUNTED_REQUEST_SECONDS = 0.02  # A longer request has waited for a row.
 _COUNTED_PAUSE_SECONDS = 0.1  # A longer pause had a cause that will not recur, such as an election.
-_ESCALATED_FACTOR = 3  # A large statement takes about so many times as long if its rows are recorded.
 
 
 class JobPace:
@@ -75,8 +76,8 @@ class JobPace:
         self._awaited_since = min(self._awaited_since, monotonic()) if awaited else inf
 
     def escalated(self, seconds: float) -> None:
-        """Record a large statement that a pause would have to run again."""
-        self._cost = max(self._cost, _ESCALATED_FACTOR * seconds)
+        """Record the time in which a pause would run a large statement again."""
+        self._cost = max(self._cost, seconds)
 
     def paused(self, seconds: float, *, is_busy: bool) -> None:
         """Record how long it took to yield."""

@@ -23,6 +23,7 @@ from ...sqlite.lock_modes import WHOLE
 from ...sqlite.tables import read_base
 from ..errors import borrowed, rolled_back
 from ..locking.owner import RowLocked
+from ..locking.pace import ESCALATED_FACTOR
 from ..locking.statements import LockingStatement, dry_run
 from ..locking.write_set import Write
 from ..waiting.lease_client import not_in_time
@@ -89,7 +90,7 @@ class LeaseRunner:
         """
         if self.uses_view:
             return self._run_on_view(run, writes=writes)
-        _, _, _, _, _, locks, pace = self._writing
+        _, _, _, lease, _, locks, pace = self._writing
         self._replay()
         began = monotonic()
         self._stage = Stage.STALE if writes else Stage.REPLAYED
@@ -101,7 +102,10 @@ class LeaseRunner:
         if isinstance(run.outcome, Result):
             pace.answered(awaited=run.outcome.awaited)
             if write.access_set.escalated:
-                pace.escalated(monotonic() - began)
+                cost = ESCALATED_FACTOR * (monotonic() - began)
+                pace.escalated(cost)
+                lease.replay_seconds += cost
+                lease.report_replay_time()
             write.ran = write.statement if writes else None
         return write
 
