@@ -21,8 +21,8 @@ class NeedsSpeculation(Exception):
 class OwnView:
     """The view that has a transaction's write set. It is borrowed for each statement, and replayed if it is gone.
 
-    A job's plain INSERT needs no replay, since earlier writes matter only if it collides with them, and its locks show
-    that. So an import runs on a *partial* view, and takes no longer for each row as it grows.
+    A job's plain INSERT needs no replay, since earlier writes matter only if it collides with them, which its locks
+    show. So an import runs on a *partial* view, and takes no longer for each row as it grows.
 
     ``on_replay`` is told how many seconds each replay took. The thread that holds the transaction's mutex owns the
     object.

@@ -31,7 +31,9 @@ class LeaseClient:
 
     Each session begins with the ``pragmas``, and ``reason`` is the statement that first needed one.
     ``replay_seconds`` is the time to repeat the writes that a job has made on its own view, and to record the rows of
-    its large statements. The host cannot measure those. The thread that holds the transaction's mutex owns the object.
+    its large statements. The host cannot measure those.
+
+    The thread that holds the transaction's mutex owns the object.
     """
 
     def __init__(

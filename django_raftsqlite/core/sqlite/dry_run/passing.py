@@ -25,26 +25,28 @@ def passes(connection: apsw.Connection, others: OthersLocks, touched: TouchedRow
     """Return whether a statement certainly needs no lock that one of the ``others`` could keep from it."""
     judgement = touched.judgement
     target = touched.target
-    if "" in others or target is None or not can_reread(touched):
-        return False
-    if judgement.collisions.skips or judgement.is_upsert:  # it may have to wait for rows that it has not written
+    may_collide = judgement.collisions.skips or judgement.is_upsert  # with rows that it does not write
+    if "" in others or target is None or may_collide or not can_reread(touched):
         return False
     assigned = set(target.columns) if judgement.is_insert else target.columns_named(judgement.updated)
     rekeys = not target.unique_columns.isdisjoint(assigned)
-    if rekeys and target.cascades and not judgement.is_insert:
+    refers = any(parent in others and not assigned.isdisjoint(columns) for parent, columns, _ in target.parents)
+    if refers or (rekeys and target.cascades and not judgement.is_insert):
         return False
-    if any(parent in others and not assigned.isdisjoint(columns) for parent, columns, _ in target.parents):
-        return False
-    is_delete = judgement.operation == "DELETE"
     for table, rowids in touched.rowids():
         keys = set(others.get(table.name, ()))
         is_target = table.name == target.name
-        has_new_values = rekeys if is_target else bool(table.uniques)
-        if table.has_triggers or WHOLE in keys or (has_new_values and max(keys, default=0) >= HASHED):
+        if table.has_triggers or _has_table_or_value(keys, rekeys=rekeys if is_target else bool(table.uniques)):
             return False
-        if keys and _has_row(connection, table, rowids, keys, is_readable=is_target and not is_delete):
+        is_readable = is_target and judgement.operation != "DELETE"
+        if keys and _has_row(connection, table, rowids, keys, is_readable=is_readable):
             return False
     return True
+
+
+def _has_table_or_value(keys: set[int], *, rekeys: bool) -> bool:
+    """Return whether the ``keys`` have their whole table, or may have a unique value that a statement has set."""
+    return WHOLE in keys or (rekeys and max(keys, default=0) >= HASHED)
 
 
 def _has_row(

@@ -28,7 +28,8 @@ def access_set(
         locked = locked._replace(hides_rowid=True)
     if provisional := touched.provisional_tables():
         locked = locked._replace(provisional=provisional)
-    if table is not None and table.name == IN_COMMIT_ORDER and 0 < len(touched.notices) == rowcount:
+    are_notices = touched.has_values and 0 < len(touched.notices) == rowcount
+    if table is not None and table.name == IN_COMMIT_ORDER and are_notices:
         return locked._replace(pinned=_pinned_insert(table, touched.notices, table.columns[1:]), is_row_local=True)
     if table is not None and not touched.wrote and not rowcount:
         return locked._replace(is_row_local=True)

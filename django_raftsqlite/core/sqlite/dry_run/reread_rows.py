@@ -14,13 +14,12 @@ import apsw
 
 from ..entry import Row, pack
 from ..replay.write_sets import row_hash
-from ..service_tables import IN_COMMIT_ORDER
 from ..sql.table_keys import TableKeys
 from ..text import quoted
 from .touched_rows import TouchedRow, TouchedRows
 
 MAX_VALUE_BYTES = 32 * 1024 * 1024
-"""The most bytes of new values that are kept. Above that, the rows can be locked, but no statement can repeat them."""
+"""The most bytes of new values that are kept. Above that, the rows are locked, but the write is not pinned."""
 
 
 class _Table(NamedTuple):
@@ -40,7 +39,7 @@ def can_reread(touched: TouchedRows) -> bool:
     """Return whether a statement's tables have rowids, and it neither replaces rows nor sets their primary keys."""
     judgement = touched.judgement
     target = touched.target
-    if target is None or target.name == IN_COMMIT_ORDER or judgement.collisions.replaces:
+    if target is None or judgement.collisions.replaces:
         return False
     updated = target.columns_named(judgement.updated)
     sets_key = "rowid" in judgement.updated or not updated.isdisjoint(target.identity.expressions)
