@@ -28,7 +28,7 @@ class Contender:
     """``workers`` share the clients: client n works in process n modulo their number. ``servers`` are the other
     processes that do the work, by their ids: those of the other nodes, or of PostgreSQL.
 
-    ``rival`` is the contender on PostgreSQL, if there is one. ``writer`` is another process, which creates rows while
+    ``rival`` is the contender on PostgreSQL, if there is one. ``writer`` is the process that creates rows while
     BUSY_READS are measured.
     """
 
@@ -51,7 +51,7 @@ class Contender:
                 waiting.append(worker.send("measure", name=operation, clients=mine, start=start, seconds=seconds))
         writes = None
         if self.writer is not None and operation in BUSY_READS:
-            writes = self.writer.send("trickle", rate=WRITES_PER_SECOND, start=start, seconds=seconds)
+            writes = self.writer.send("trickle", "writer", rate=WRITES_PER_SECOND, start=start, seconds=seconds)
         time.sleep(max(start - time.monotonic(), 0))  # until all clients are connected
         before = [processor_seconds(pid) for pid in processes]
         times = [taken for future in waiting for client in future.result(seconds + 120) for taken in client]
