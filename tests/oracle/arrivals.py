@@ -57,9 +57,14 @@ def _unlock() -> None:
         transaction.set_autocommit(True)
 
 
+def _has_write_lease() -> bool:
+    """Return whether the statement runs on a job's own view. Nothing can arrive then, since the visitor would wait."""
+    return connection.connection.transaction.session is not None
+
+
 def _execute_and_arrive(view: View, command: Any, execute: Callable[..., Any] = View.execute) -> Any:
     result = execute(view, command)
-    if _visitors.label and '"arrived_for" = ' in getattr(command, "sql", ""):
+    if _visitors.label and '"arrived_for" = ' in getattr(command, "sql", "") and not _has_write_lease():
         created = _visitors.creator.submit(Ticket.with_arrivals.create, label=9999, arrived_for=_visitors.label)
         ticket = created.result()
         if _visitors.locks:
@@ -67,4 +72,4 @@ def _execute_and_arrive(view: View, command: Any, execute: Callable[..., Any] = 
     return result
 
 
-View.execute = _execute_and_arrive  # not under the write lease, for which the visitor would wait
+View.execute = _execute_and_arrive

@@ -3,7 +3,10 @@
 CPython takes the interpreter lock from a thread only if that thread has held it for a whole switch interval. A thread
 that runs one query after another releases it for a few microseconds in each, and has it back before a waiting thread
 is awake. A write needs the lock some thirty times, so one such reader in the leader's process would hold up the
-writes of the whole group.
+writes of the whole group. So a reader waits while a node's thread has work.
+
+That is not enough for many readers. All would wake between two steps of a write, and the lock would then seldom go to
+the thread that the write needs next. So they sleep through the whole write, except in one part of each cycle.
 
 Like the interpreter lock, this state belongs to the process, and any thread may change it. It affects speed only:
 every wait ends on its own, and a lost update costs one wait more or less.
@@ -29,6 +32,13 @@ NAP_SECONDS = 0.00001
 """Seconds asked of the system, whose timer slack adds enough for another thread to wake up."""
 WRITES_LAST_SECONDS = 0.25
 """Seconds after a write to a Raft log for which more writes are expected."""
+CYCLE_SECONDS = 0.06
+READERS_SECONDS = 0.02
+"""The length of a cycle, and of its last part, in which a crowd of readers runs although writes are under way."""
+WRITE_SECONDS = 0.005
+"""Seconds after a write to a Raft log in which its entry is likely to be applied, and the next one to arrive."""
+SERIES_SECONDS = 0.1
+"""Seconds for which a connection reads without a pause or a write before it counts as one of a crowd."""
 
 
 class Priority:
@@ -42,6 +52,7 @@ class Priority:
         self._working: set[int] = set()
         self._waiting: deque[threading.Lock] = deque()
         self._written = self._napped = -inf
+        self._last_reader: object = None
 
     def begin_work(self) -> None:
         """Note that the calling thread, one of a node's, has work."""
@@ -80,6 +91,16 @@ class Priority:
                 self._waiting.remove(wake)
         return True
 
+    def sleep_through_writes(self, reader: object, now: float) -> bool:
+        """Wait while writes follow each other, unless a ``reader`` is the only one. Returns whether it has waited."""
+        previous, self._last_reader = self._last_reader, reader
+        began = now
+        latest = now - now % CYCLE_SECONDS + CYCLE_SECONDS - READERS_SECONDS
+        while previous is not reader and (left := min(self._written + WRITE_SECONDS, latest) - now) > 0:
+            time.sleep(left)
+            now = monotonic()
+        return now > began
+
     def forget_threads(self) -> None:
         """Start over in a forked child, which has none of its parent's threads."""
         self._working.clear()
@@ -94,13 +115,13 @@ class ReadThrottle:
     """Makes the reads of one connection give way to the nodes' threads. Used by one thread at a time.
 
     A connection waits only as long as it has been running since its last pause. So a single read does not wait at
-    all, and a series of reads spends at most half of its time waiting.
+    all, and a series of reads spends at most half of its time waiting. Only a long series beside others waits longer.
     """
 
-    __slots__ = ("_credit", "_last_read")
+    __slots__ = ("_credit", "_last_read", "_series")
 
     def __init__(self) -> None:
-        self._credit = 0.0
+        self._credit = self._series = 0.0
         self._last_read = -inf
 
     def give_way(self) -> None:
@@ -109,6 +130,13 @@ class ReadThrottle:
         ran = now - self._last_read
         self._last_read = now
         self._credit = min(self._credit + ran, MAX_WAIT_SECONDS) if ran < PAUSE_SECONDS else 0.0
-        if self._credit > 0 and PRIORITY.hold_back(now, self._credit):
+        self._series = self._series + ran if ran < PAUSE_SECONDS else 0.0
+        if self._series > SERIES_SECONDS and PRIORITY.sleep_through_writes(self, now):
+            self._last_read = monotonic()
+        elif self._credit > 0 and PRIORITY.hold_back(now, self._credit):
             self._last_read = monotonic()
             self._credit -= self._last_read - now
+
+    def note_write(self) -> None:
+        """End the series of reads, since the connection's next ones may belong to a write."""
+        self._series = 0.0

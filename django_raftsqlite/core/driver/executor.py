@@ -424,6 +424,7 @@ class Executor:
         return answer
 
     def _write(self, sql: str, parameters: Any, classified: Classified) -> Answer:
+        self._read_throttle.note_write()
         self.functions.check_write(sql)
         for observer in self.write_observers:
             observer(sql)

@@ -22,7 +22,7 @@ MAX_VALUE_BYTES = 32 * 1024 * 1024
 """The most bytes of new values that are kept. Above that, the rows are locked, but the write is not pinned."""
 
 
-class _Table(NamedTuple):
+class _FormerTable(NamedTuple):
     """A written table before the statement: its ``size`` in rows, and each written row's ``former`` keys, if any."""
 
     keys: TableKeys
@@ -56,13 +56,13 @@ class RereadRows:
         self._connection = connection
         self._judgement = first.judgement
         self._value_bytes = 0
-        self._tables: dict[str, _Table] = {}
+        self._tables: dict[str, _FormerTable] = {}
         with suppress(UnicodeDecodeError):
             for keys, rowids in first.rowids():
                 places = _key_places(keys)
                 former: dict[int, Row | None] = dict.fromkeys(rowids)
                 former.update(self._select(keys, [keys.columns[place] for place in places], rowids))
-                self._tables[keys.name] = _Table(keys, places, former, self._count(keys))
+                self._tables[keys.name] = _FormerTable(keys, places, former, self._count(keys))
 
     def name_rows(self, second: TouchedRows) -> None:
         """Give their rows to the recording of the run that stays, unless that has written others."""
@@ -99,12 +99,12 @@ class RereadRows:
         count: int = self._connection.execute(f"SELECT count(*) FROM {quoted(keys.name)}").get
         return count
 
-    def _assigned_places(self, table: _Table) -> list[int]:
+    def _assigned_places(self, table: _FormerTable) -> list[int]:
         """Return the places of the columns that the statement sets, apart from the keys. All count as changed."""
         places = map(table.keys.columns.index, table.keys.columns_named(self._judgement.updated))
         return sorted(set(places).difference(table.key_places))
 
-    def _kept_values(self, table: _Table, row: Row, assigned: list[int]) -> Row:
+    def _kept_values(self, table: _FormerTable, row: Row, assigned: list[int]) -> Row:
         """Return a row in which only its keys are left, and its new values while those are within the limit."""
         width = len(table.keys.columns)
         written = range(width) if self._judgement.is_insert else assigned
@@ -131,7 +131,7 @@ def _key_places(keys: TableKeys) -> list[int]:
     return [place for place, column in enumerate(keys.columns) if column in needed]
 
 
-def _changed_keys(table: _Table, former: Row, now: Row) -> dict[int, Any]:
+def _changed_keys(table: _FormerTable, former: Row, now: Row) -> dict[int, Any]:
     """Return the former values of those keys that have changed, by place. Raise _Unnamed if they name the row."""
     pairs = zip(table.key_places, former, strict=True)
     changed = {place: old for place, old in pairs if old != now[place] or type(old) is not type(now[place])}
