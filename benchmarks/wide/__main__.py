@@ -1,6 +1,6 @@
 """Times everyday Django calls at a small and a large size, beside PostgreSQL with two standbys.
 
-Ours is three `raft node` in the README's PostgreSQL setup, and the calls come from a follower's machine. All clusters
+Ours is three `raft node` in one of the README's setups, and the calls come from a follower's machine. All clusters
 are on loopback and sync to disk. They take turns, and each time is the best of its rounds. All must give the same
 answer. "time" and "cpu" are relative to PostgreSQL's; "cpu" counts the client and all servers. "wait" is the longest
 time that another process needed meanwhile to update a row of its own.
@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from tests.support.archives import unpack
 from tests.support.ports import free_ports
-from tests.support.setups import POSTGRESQL
+from tests.support.setups import RECOMMENDED
 
 from ..common.contenders import processor_seconds
 from ..common.postgresql import PostgresqlGroup
@@ -26,6 +26,8 @@ from ..grown.databases import ROOT, Site, Worker, data_folder
 BENCHMARK = "benchmarks.wide"
 MEASURABLE_SECONDS = 0.05
 """The least processor time that the kernel's ticks count well enough for a ratio."""
+SKIPPED = {"sqlite": {"JSON contains, 10 times"}}
+"""The calls that a setup cannot make."""
 
 
 class Timing(NamedTuple):
@@ -62,9 +64,9 @@ def start_postgresql(stack: ExitStack, folder: Path) -> Side:
     return Side(stack, Site(database, benchmark=BENCHMARK), group.processes)
 
 
-def start_ours(stack: ExitStack, folder: Path, package: Path) -> Side:
+def start_ours(stack: ExitStack, folder: Path, package: Path, setup: str) -> Side:
     peers = [f"127.0.0.1:{port}" for port in free_ports(3)]
-    options = {**POSTGRESQL, "peers": peers, "secret": "an invented secret, " * 3, "host": False}
+    options = {**RECOMMENDED[setup], "peers": peers, "secret": "an invented secret, " * 3, "host": False}
     shared = Site({"ENGINE": "django_raftsqlite", "OPTIONS": options}, package, benchmark=BENCHMARK)
     folder.mkdir()
     sites = [shared.changed(folder / f"{number}.sqlite3", node=peer) for number, peer in enumerate(peers)]
@@ -84,17 +86,23 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", default="", help="only the calls whose names have this text")
     parser.add_argument("--rounds", type=int, default=2)
+    parser.add_argument("--setup", choices=RECOMMENDED, default="postgresql")
     parser.add_argument("--wheel", type=Path, help="a release to measure as well, in the last columns")
     options = parser.parse_args()
     with data_folder(None) as folder, ExitStack() as stack:
-        sides = [start_postgresql(stack, folder), start_ours(stack, folder / "checkout", ROOT)]
+        sides = [start_postgresql(stack, folder), start_ours(stack, folder / "checkout", ROOT, options.setup)]
         if options.wheel:
             unpack(options.wheel, folder / "package")
-            sides.append(start_ours(stack, folder / "wheel", folder / "package"))
+            sides.append(start_ours(stack, folder / "wheel", folder / "package", options.setup))
         print(f"{'call':40}{'size':>7}{'theirs s':>10}" + f" |{'ours s':>8}  time   cpu  wait s" * (len(sides) - 1))
         ratios = []
         for name, sizes in sides[0].caller.call("sizes").items():
-            for size in sizes if options.only in name else ():
+            if options.only not in name:
+                continue
+            if name in SKIPPED.get(options.setup, ()):
+                print(f"{name:40}skipped in this setup")
+                continue
+            for size in sizes:
                 rounds = [[side.measure(name, size) for side in sides] for _ in range(options.rounds)]
                 if len(answers := {timing.answer for each in rounds for timing in each}) > 1:
                     sys.exit(f"{name} of {size} has different answers: {answers}")
