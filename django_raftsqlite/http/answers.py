@@ -51,6 +51,8 @@ MISTAKES = (Refused, ProgrammingError, NotSupportedError, DataError, ValueError,
 
 _TYPES: dict[type, str] = {int: "integer", float: "real", str: "text", bytes: "text"}
 _TIMES = frozenset({"date", "datetime", "timestamp"})
+_CONVERTED = _TIMES | {"boolean"}
+"""The declared types for which :func:`_value` changes more than BLOBs."""
 _TEXTS = ("varchar", "varying character", "nchar", "native character", "nvarchar", "clob")
 _UNREADABLE = "0001-01-01T00:00:00Z"
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -165,7 +167,7 @@ def encode_rows(
     """Yield rows as JSON, in pieces of about 1 MiB at most. Raises OverLimit if there is no ``room`` left."""
     separator = b""
     for some in _in_batches(rows, room):
-        values = [[_value(value, kind, options) for value, kind in zip(row, declared, strict=True)] for row in some]
+        values = _converted(some, declared, options)
         text = encode(
             [_by_name(names, row) for row in values] if options.associative else values, pretty=options.pretty
         )
@@ -193,11 +195,10 @@ def kept(piece: bytes) -> Piece:
 def _in_batches(rows: Iterable[Row], room: Room | None) -> Iterator[list[Row]]:
     some: list[Row] = []
     size = 0
+    measure = size_of if room is None else room.take
     for row in rows:
-        if room is not None:
-            room.take(row)
+        size += measure(row) + len(row)
         some.append(row)
-        size += size_of(row) + len(row)
         if size >= _AT_ONCE:
             yield some
             some = []
@@ -209,6 +210,17 @@ def _in_batches(rows: Iterable[Row], room: Room | None) -> Iterator[list[Row]]:
 def _by_name(names: Sequence[str], values: Sequence[object]) -> dict[str, object]:
     """Return a row as a dictionary sorted by column name. Of columns with the same name, the last one wins."""
     return dict(sorted(dict(zip(names, values, strict=True)).items()))
+
+
+def _converted(rows: Sequence[Row], declared: Sequence[str], options: Options) -> list[tuple[object, ...]]:
+    """Return rows with their values for JSON. Most columns stay as they are, and cost no call for each value."""
+    columns = [
+        [_value(value, kind, options) for value in column]
+        if kind in _CONVERTED or bytes in map(type, column)
+        else column
+        for column, kind in zip(zip(*rows, strict=True), declared, strict=True)
+    ]
+    return list(zip(*columns, strict=True))
 
 
 def _value(value: object, declared: str, options: Options) -> object:

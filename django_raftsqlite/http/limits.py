@@ -7,6 +7,7 @@ import apsw
 from ..core.exceptions import Unavailable
 
 MIB = 1024 * 1024
+_SIZED = (str, bytes)
 
 MOST_BODY = 32 * MIB
 """Bytes of a request with statements."""
@@ -96,14 +97,15 @@ class Room:
         self._most_bytes = self._bytes = min(MOST_RETURNED, MOST_ANSWER) if of_writes else MOST_ANSWER
         self._encoded = self._bytes * 3 // 2
 
-    def take(self, row: tuple[object, ...]) -> None:
-        """Charge a row to the budget. Raises OverLimit."""
+    def take(self, row: tuple[object, ...]) -> int:
+        """Charge a row to the budget, and return the bytes that it counts for. Raises OverLimit."""
         if not self._rows:
             raise OverLimit(f"the answer has more than {self._most_rows} rows: use LIMIT to ask for fewer")
         size = size_of(row)
         self._need(size, self._bytes)
         self._rows -= 1
         self._bytes -= size
+        return size
 
     def take_encoded(self, size: int) -> None:
         """Charge bytes of JSON to the budget. Raises OverLimit."""
@@ -119,4 +121,7 @@ class Room:
 
 def size_of(row: tuple[object, ...]) -> int:
     """Return the bytes that a row counts for."""
-    return sum([len(value) if isinstance(value, str | bytes) else 8 for value in row])
+    size = 0
+    for value in row:
+        size += len(value) if isinstance(value, _SIZED) else 8
+    return size

@@ -100,6 +100,11 @@ def test_the_declared_type_of_a_column_decides_how_its_values_look(client: Clien
     assert client.rows("SELECT * FROM t") == [[value for _, _, value in VALUES]]
 
 
+def test_a_blob_is_converted_wherever_it_stands_among_other_values(client: Client) -> None:
+    client.execute("CREATE TABLE t(a, b blob)", "INSERT INTO t VALUES(1, NULL), (x'c3bc', 'text'), (2.5, x'c3bc')")
+    assert client.rows("SELECT * FROM t") == [[1, None], ["ü", "text"], [2.5, "w7w="]]
+
+
 def test_infinite_numbers_are_json(client: Client) -> None:
     def refuse(name: str) -> None:
         raise AssertionError(name)
