@@ -242,12 +242,7 @@ def _run(pipe: Connection) -> None:
         task, file, args, kwargs = pickle.loads(pickled)  # noqa: S301 - from the process that started this one
         if used := _size(_DATA):
             _limit(resource.RLIMIT_DATA, used + MOST_MEMORY)
-        for item in task(file, *args, **kwargs):
-            if isinstance(item, Allowed):
-                signal.setitimer(signal.ITIMER_REAL, 0)
-            pipe.send(item)
-            if isinstance(item, Allowed):
-                signal.setitimer(signal.ITIMER_REAL, max(item.seconds, 1e-6))
+        _send_items(pipe, task(file, *args, **kwargs))
     except MemoryError:
         failure = out_of_memory()
     except Refused as error:
@@ -257,6 +252,20 @@ def _run(pipe: Connection) -> None:
     signal.setitimer(signal.ITIMER_REAL, 0)
     _limit(resource.RLIMIT_DATA, None)
     pipe.send(_Finished(failure))
+
+
+def _send_items(pipe: Connection, items: Iterator[object]) -> None:
+    """Send a task's items. Each Allowed starts the timer anew, but the server only needs to hear of another limit."""
+    told: Allowed | None = None
+    for item in items:
+        if not isinstance(item, Allowed):
+            pipe.send(item)
+            continue
+        if item != told:
+            signal.setitimer(signal.ITIMER_REAL, 0)
+            pipe.send(item)
+            told = item
+        signal.setitimer(signal.ITIMER_REAL, max(item.seconds, 1e-6))
 
 
 def _limit(what: int, most: int | None) -> None:

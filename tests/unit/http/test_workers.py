@@ -18,6 +18,7 @@ from django_raftsqlite.core.node.registry import close_node
 from django_raftsqlite.http import answers, limits, workers
 from django_raftsqlite.http.addresses import Advertised, urls_of
 from tests.support.http_client import Client, open_api
+from tests.support.worker_tasks import timers
 
 pytestmark = pytest.mark.slow
 
@@ -63,6 +64,11 @@ def test_a_repeated_request_gets_its_answer_although_it_would_pass_a_limit_now(c
         for _ in range(2)
     )
     assert first == second and first[0]["values"] == [[1], [2]]
+
+
+def test_each_statement_has_its_whole_time_even_if_the_one_before_had_the_same(node_config: NodeConfig) -> None:
+    left = workers.in_worker(Gateway.open(node_config), timers, 1000, 1000, 3000, 1000)
+    assert [round(seconds, -3) for seconds in left] == [1000, 1000, 3000, 1000]
 
 
 def test_one_long_call_of_a_function_is_ended_and_earlier_results_are_kept(client: Client) -> None:
