@@ -30,7 +30,7 @@ def client(node_config: NodeConfig, backups: Path) -> Iterator[Client]:
     """A client without a name; the tables that it leaves are dropped, including those that ANALYZE has made."""
     client = Client(open_api(node_config, backups))
     yield client
-    tables = client.rows(
-        "SELECT type, name FROM sqlite_schema WHERE type IN ('table', 'view') AND name <> 'sqlite_sequence'"
-    )
-    client.execute("SELECT 1", *(f'DROP {kind} "{name}"' for kind, name in tables))
+    tables = client.rows("SELECT type, name FROM sqlite_schema WHERE type IN ('table', 'view')")
+    # DROP TABLE refuses sqlite_sequence, but VACUUM leaves it out once no table needs it.
+    drops = [f'DROP {kind} "{name}"' for kind, name in tables if name != "sqlite_sequence"]
+    client.execute("SELECT 1", *drops, *(["VACUUM"] if len(drops) < len(tables) else []))

@@ -341,6 +341,12 @@ def test_a_backup_lacks_the_indexes_and_triggers_that_an_exported_one_lacks(
     assert b"Ulm" in backup and b"raftsqlite_sorted" not in backup and b"raftsqlite_changes" not in backup
 
 
+@pytest.mark.parametrize("_turn", ["first", "second"])
+def test_a_test_finds_no_counters_of_an_earlier_one(client: Client, _turn: str) -> None:
+    assert client.rows("SELECT name FROM sqlite_schema") == []
+    client.execute("CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT)")
+
+
 def test_a_backup_is_a_database_without_the_packages_own_tables(city: Client, tmp_path: Path) -> None:
     city.post("/db/execute", ULM, Idempotency_Key="a secret of somebody")
     copy = tmp_path / "copy.sqlite3"
