@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from ..backend.gateway import gateway
+from ..storage.history import group_storages
 from .backend import group_caches
 from .registry import process_cache, wrapper_of
 from .statements import CLEAR_ALL_PASSING, SET_MARK
@@ -15,10 +16,10 @@ from .statements import CLEAR_ALL_PASSING, SET_MARK
 def caches_to_empty(restored: str) -> dict[str, str]:
     """Return the alias of each GroupCache that a restore of a database outdates, by its name in ``CACHES``.
 
-    A restore of a cache's own database does not concern the other caches. Raises ImproperlyConfigured.
+    A restore of uploaded files, or of a cache's own database, outdates none. Raises ImproperlyConfigured.
     """
     locations = group_caches()
-    if restored != DEFAULT_DB_ALIAS and restored in locations.values():
+    if restored in group_storages() or (restored != DEFAULT_DB_ALIAS and restored in locations.values()):
         return {}
     return {name: wrapper_of(alias).alias for name, alias in locations.items() if alias != restored}
 

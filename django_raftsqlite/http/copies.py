@@ -9,14 +9,18 @@ from contextlib import closing
 from pathlib import Path
 from typing import IO
 
+from django.db import DatabaseError
+
 from ..backend.cached_tables import CachedTables
 from ..backend.gateway import Gateway, SQLiteConnection
 from ..backend.web.http_tables import AllowedTables
+from ..cache.restores import caches_to_empty, empty_caches
 from ..core.sqlite.file.copying import need_space
 from ..ops.backups.exporting import drop_our_parts
 from ..ops.backups.places import BLOCK, Folder
 from ..ops.backups.restoring import from_file
 from ..ops.backups.taking import scratch_folder, take_backup
+from .answers import logged
 from .bodies import Stream
 from .dumps import dump
 from .limits import MIB, MOST_LOADED, Refused
@@ -67,15 +71,17 @@ def _leave_out_ours(connection: SQLiteConnection) -> None:
 
 
 def load_file(alias: str, node: Gateway, begun: bytes, rest: Stream, backups: Path) -> None:
-    """Replace the cluster's database with a SQLite file, after taking a backup into ``backups``.
+    """Replace the cluster's database with a SQLite file, after taking a backup into ``backups``. Empty the caches.
 
-    Raises Refused, RestoreFailed, BackupFailed, NoSpace and OSError; then nothing was replaced.
+    Raises Refused, RestoreFailed, BackupFailed, NoSpace and OSError; then nothing was replaced, unless the message
+    says so.
     """
     if CachedTables(alias):
         raise Refused(
             "nothing was replaced: django-cachalot caches tables of this database, and would keep their old rows. Use"
             " `manage.py raft load`, and then `manage.py invalidate_cachalot`"
         )
+    caches = caches_to_empty(alias)  # a wrong setting must raise before anything is changed
     config = node.config
     with scratch_folder(config) as folder:
         path = folder / "loaded.sqlite3"
@@ -97,6 +103,11 @@ def load_file(alias: str, node: Gateway, begun: bytes, rest: Stream, backups: Pa
                 )
             take_backup(alias, config, Folder(backups, config.mode))
             ready.restore()
+    try:
+        empty_caches(alias, caches)
+    except DatabaseError as error:
+        advice = "when its cluster answers, call cache.clear()"
+        raise Refused(logged(f"the file was loaded, but the cache was not emptied: {advice}", error)) from error
 
 
 def _has_migrations(node: Gateway, path: Path) -> bool:

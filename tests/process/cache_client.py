@@ -102,6 +102,15 @@ def raft(*words: str) -> str:
     return output.getvalue()
 
 
+def load(path: str, backups: str) -> Any:
+    """Send a SQLite file to the HTTP API's `/db/load`, and return the results."""
+    from django_raftsqlite.backend.gateway import gateway
+    from tests.support.http_client import Client, open_api
+
+    client = Client(open_api(gateway("default").config, Path(backups)))
+    return client.ask("POST", "/db/load", Path(path).read_bytes()).results
+
+
 def attempt(code: str, names: dict[str, Any]) -> Any:
     try:
         return eval(code, names)

@@ -11,7 +11,7 @@ from .cache_client import Client
 from .cluster import wait_until
 
 
-@pytest.mark.parametrize("how", ["restored", "deleted"])
+@pytest.mark.parametrize("how", ["restored", "loaded over HTTP", "deleted"])
 def test_the_cache_is_emptied_when_the_site_is_replaced(tmp_path: Path, how: str) -> None:
     databases = {
         alias: {"ENGINE": "django_raftsqlite", "NAME": str(tmp_path / alias)} for alias in ("default", "cache")
@@ -24,6 +24,10 @@ def test_the_cache_is_emptied_when_the_site_is_replaced(tmp_path: Path, how: str
         assert site("sql('UPDATE price SET cents = 2'), price()") == ([], 2)
         if how == "restored":
             assert 'The cache "default" was emptied' in site(f"raft('restore', {str(backups)!r}, '--yes')")
+        elif how == "loaded over HTTP":
+            (backup,) = backups.glob("*.sqlite3")
+            assert site(f"load({str(backup)!r}, {str(backups)!r})") == []
+        if how != "deleted":
             assert site(f"price(), visit('who', {cookies!r})[0]") == (1, "ann")
             return
     databases["default"]["NAME"] = str(tmp_path / "another")

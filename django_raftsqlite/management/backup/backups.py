@@ -28,7 +28,6 @@ from ...ops.backups.restoring import TIMEOUT_SECONDS, Ready, RestoreFailed, is_e
 from ...ops.backups.taking import BackupFailed
 from ...ops.backups.times import parse_recovery_target
 from ...ops.checks.compatibility import mismatches
-from ...storage.history import group_storages
 from ..arguments import add_timeout
 from ..context import Context
 
@@ -159,9 +158,7 @@ class Replacement(NamedTuple):
 def replace_contents(replacements: Sequence[Replacement]) -> None:
     """Replace the content of each cluster. Ask before the first is changed, if anything would be lost in any."""
     # The settings are read first, so that a wrong one raises ImproperlyConfigured before anything is changed.
-    files = group_storages()
-    aliases = [each.cluster.alias for each in replacements]
-    caches = {alias: {} if alias in files else caches_to_empty(alias) for alias in aliases}
+    caches = {each.cluster.alias: caches_to_empty(each.cluster.alias) for each in replacements}
     precious = [each for each in replacements if not _is_safe(each.cluster)]
     if precious:
         _ask(precious)

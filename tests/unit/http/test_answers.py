@@ -9,9 +9,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from django.db import OperationalError
 
 from django_raftsqlite.backend.gateway import Gateway
 from django_raftsqlite.core.node.api import NodeConfig
+from django_raftsqlite.http import copies
 from django_raftsqlite.http.parsing import BadRequest, parse_options, parse_statements
 from tests.support.http_client import Client
 
@@ -385,6 +387,18 @@ def test_a_file_replaces_the_content_after_a_backup(city: Client, backups: Path,
     with sqlite3.connect(kept) as connection:
         assert connection.execute("SELECT name FROM city").fetchall() == [("Ulm",)]
     connection.close()
+
+
+def test_a_load_says_that_it_could_not_empty_the_cache(city: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: object) -> None:
+        raise OperationalError("no leader")
+
+    backup = city.ask("GET", "/db/backup").body
+    city.execute(ULM)
+    monkeypatch.setattr(copies, "empty_caches", fail)
+    (result,) = city.ask("POST", "/db/load", backup).results
+    assert "the file was loaded, but the cache was not emptied" in result["error"]
+    assert city.rows("SELECT count(*) FROM city") == [[1]]
 
 
 def test_a_dump_brings_back_exactly_what_was_there(client: Client) -> None:
