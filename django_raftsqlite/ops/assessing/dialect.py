@@ -109,7 +109,11 @@ RULES: Final = (
         "date_trunc() gives text here, such as '2026-03-01 00:00:00'. Parse it, or use Django's Trunc.",
         silent=True,
     ),
-    Rule(r"\brandom\(\) ?[-+*/<>]", "random() gives a 64-bit integer here. Write rand().", silent=True),
+    Rule(
+        r"\brandom\(\) ?[-+*/<>]",
+        "Write rand() to compute with a float from 0 to 1, or to compare one.",
+        silent=True,
+    ),
     Rule(
         r"^(?:CREATE|ALTER) .*(?:[(,] ?| ADD (?:COLUMN )?+(?:IF NOT EXISTS )?+)(?!CONSTRAINT \w+ [A-Z ]+\()"
         r"[^ (),]+ (?:BIG|SMALL)?SERIAL[248]?\b",
