@@ -33,6 +33,8 @@ logger = logging.getLogger("django_raftsqlite.storage")
 
 CHUNK = 256 * 1024
 """The size of all chunks but a file's last. Stored files depend on it."""
+WRITTEN_AT_ONCE = 2
+"""Chunks that share one write. A larger write would be sent in parts, which every node stores once more."""
 LONGEST_NAME = 1024
 NAMES_TRIED = 100
 DELETED_AT_ONCE = 8
@@ -205,19 +207,21 @@ class Store:
         file = secrets.randbits(63)
         digest = hashlib.sha256()
         total = 0
+        batch: list[Asked] = []
         try:
             for number, (data, last) in enumerate(_chunks(pieces)):
                 total += len(data)
                 self._admit(name, max(size, total), sent=number * CHUNK)
                 digest.update(data)
                 now = time.time()
-                batch: list[Asked] = [(_GROW, (file, len(data), now, now + ABANDONED_AFTER_SECONDS))]
+                batch.append((_GROW, (file, len(data), now, now + ABANDONED_AFTER_SECONDS)))
                 batch.append((_ADD_CHUNK, (file, number, data)))
                 if last:
                     entry = Entry(file, name, total, digest.hexdigest(), now if modified is None else modified)
                     name = self._finish(entry, batch, rename, replaces)
-                else:
+                elif (number + 1) % WRITTEN_AT_ONCE == 0:
                     self._write(batch)
+                    batch = []
         except BaseException as error:
             full = isinstance(error, Unavailable) and error.reason == "full"
             # An outage would only make the caller wait again. The sweep removes what is left.
@@ -240,9 +244,9 @@ class Store:
         self.database.require_room(name, size - sent, self.reserve_bytes, chunk=min(size - sent, CHUNK))
 
     def _finish(
-        self, entry: Entry, last_chunk: list[Asked], rename: Callable[[], str] | None, replaces: Entry | None
+        self, entry: Entry, last_chunks: list[Asked], rename: Callable[[], str] | None, replaces: Entry | None
     ) -> str:
-        """Commit the last chunk together with the name."""
+        """Commit the last chunks together with the name."""
         name = entry.name
         for _ in range(NAMES_TRIED):
             now = time.time()
@@ -251,7 +255,7 @@ class Store:
                 replace = [(_GROW, (replaces.id, 0, now, now)), (_SUPERSEDE, (now, self.keep_deleted, replaces.id))]
             finish = (_FINISH, (entry.size, name, entry.sha256, entry.modified, entry.id))
             try:
-                self._write([*last_chunk, *replace, finish])
+                self._write([*last_chunks, *replace, finish])
             except IntegrityError as error:
                 if "raftsqlite_files.size" in str(error):
                     raise FileChanged.of(name) from None

@@ -6,13 +6,14 @@ from itertools import product
 
 import pytest
 
-from django_raftsqlite.storage.store import ABANDONED_AFTER_SECONDS, CHUNK
+from django_raftsqlite.storage.store import ABANDONED_AFTER_SECONDS, CHUNK, WRITTEN_AT_ONCE
 
 from .cluster import ProcessEnded, RemoteError, wait_until
 from .uploads import Generated, checksum
 
 WRITES = 3
-SIZE = (WRITES - 1) * CHUNK + 5
+CHUNKS = (WRITES - 1) * WRITTEN_AT_ONCE + 1
+SIZE = (CHUNKS - 1) * CHUNK + 5
 
 
 @pytest.fixture
@@ -53,7 +54,7 @@ def test_a_kill_at_any_step_leaves_a_whole_file_or_none(group, victim):
             leader.start()
         assert {each.call("read", name=name) for each in group} <= possible
     stored = sum(group[0].call("read", name=name) is not None for name in steps)
-    assert group[1].call("sweep", seconds_later=ABANDONED_AFTER_SECONDS) == [1 + stored, 1 + stored * WRITES]
+    assert group[1].call("sweep", seconds_later=ABANDONED_AFTER_SECONDS) == [1 + stored, 1 + stored * CHUNKS]
     group.converge()
 
 

@@ -31,6 +31,7 @@ from django_raftsqlite import Unavailable, reads
 from django_raftsqlite.backend.configuration import TEST, configure
 from django_raftsqlite.backend.gateway import Gateway, gateway
 from django_raftsqlite.core import exceptions
+from django_raftsqlite.core.node import exactly_once
 from django_raftsqlite.core.node.registry import close_node, open_node
 from django_raftsqlite.ops.validation import check_settings
 from django_raftsqlite.storage import FileChanged, FileTooLarge, GroupStorage, NoRoom, respond, serve, validate_size
@@ -306,6 +307,25 @@ def test_no_write_of_an_upload_needs_the_write_lease(storage, monkeypatch):
     )
     GroupStorage(database=ALIAS, allow_overwrite=True, keep_deleted=0).save("first", ContentFile(DATA))
     assert storage.store.sweep() == (1, 18)
+
+
+@pytest.mark.parametrize(("size", "writes"), [(2 * CHUNK, 1), (2 * CHUNK + 1, 2), (4 * CHUNK, 2), (5 * CHUNK, 3)])
+def test_two_chunks_share_a_write_that_is_not_sent_in_parts(storage, monkeypatch, size, writes):
+    storage.save("creates the tables", ContentFile(b""))
+    pieces = []
+    encode_pieces = exactly_once.encode_pieces
+
+    def counting(*arguments, **options):
+        encoded = encode_pieces(*arguments, **options)
+        pieces.append(len(encoded.pieces))
+        return encoded
+
+    monkeypatch.setattr(exactly_once, "encode_pieces", counting)
+    content = random.Random(size).randbytes(size)
+    name = GroupStorage(database=ALIAS, allow_overwrite=True, reserve_bytes=0).save("n" * 1024, ContentFile(content))
+    assert pieces == [1] * writes
+    with storage.open(name) as file:
+        assert file.read() == content
 
 
 @pytest.mark.slow

@@ -32,8 +32,11 @@ from ..entry import (
 from ..errors import MalformedEntry, NodeFault
 from ..text import traits
 
-PART_BYTES = 512 * 1024
-"""The size of every part but the last. An encoded transaction above this size is sent in parts."""
+PART_BYTES = 520 * 1024
+"""The size of every part but the last. An encoded transaction above this size is sent in parts.
+
+Half a MiB of values fits into one request together with its SQL. Nodes accept parts of any size.
+"""
 
 
 class TransactionTooLarge(Exception):
