@@ -32,10 +32,13 @@ NAP_SECONDS = 0.00001
 """Seconds asked of the system, whose timer slack adds enough for another thread to wake up."""
 WRITES_LAST_SECONDS = 0.25
 """Seconds after a write to a Raft log for which more writes are expected."""
+SATURATED_LOAD = 0.6
+LOAD_SECONDS = 0.25
+"""The share of a processor from which the process's readers are a crowd, and the time over which it is measured."""
 CYCLE_SECONDS = 0.06
 READERS_SECONDS = 0.02
 """The length of a cycle, and of its last part, in which a crowd of readers runs although writes are under way."""
-WRITE_SECONDS = 0.005
+WRITE_SECONDS = 0.012
 """Seconds after a write to a Raft log in which its entry is likely to be applied, and the next one to arrive."""
 SERIES_SECONDS = 0.1
 """Seconds for which a connection reads without a pause or a write before it counts as one of a crowd."""
@@ -52,7 +55,9 @@ class Priority:
         self._working: set[int] = set()
         self._waiting: deque[threading.Lock] = deque()
         self._written = self._napped = -inf
-        self._last_reader: object = None
+        self._last_reader = 0
+        self._measured = monotonic(), time.process_time()
+        self._is_saturated = False
 
     def begin_work(self) -> None:
         """Note that the calling thread, one of a node's, has work."""
@@ -91,20 +96,30 @@ class Priority:
                 self._waiting.remove(wake)
         return True
 
-    def sleep_through_writes(self, reader: object, now: float) -> bool:
-        """Wait while writes follow each other, unless a ``reader`` is the only one. Returns whether it has waited."""
+    def sleep_through_writes(self, reader: int, now: float) -> bool:
+        """Wait while writes follow each other, if a ``reader`` is one of a crowd. Returns whether it has waited."""
         previous, self._last_reader = self._last_reader, reader
+        self._measure(now)
+        if previous == reader or not self._is_saturated:
+            return False
         began = now
         latest = now - now % CYCLE_SECONDS + CYCLE_SECONDS - READERS_SECONDS
-        while previous is not reader and (left := min(self._written + WRITE_SECONDS, latest) - now) > 0:
+        while (left := min(self._written + WRITE_SECONDS, latest) - now) > 0:
             time.sleep(left)
             now = monotonic()
         return now > began
+
+    def _measure(self, now: float) -> None:
+        since, used = self._measured
+        if now - since >= LOAD_SECONDS:
+            self._measured = now, time.process_time()
+            self._is_saturated = self._measured[1] - used > SATURATED_LOAD * (now - since)
 
     def forget_threads(self) -> None:
         """Start over in a forked child, which has none of its parent's threads."""
         self._working.clear()
         self._waiting.clear()
+        self._measured = monotonic(), time.process_time()
 
 
 PRIORITY = Priority()
@@ -115,7 +130,7 @@ class ReadThrottle:
     """Makes the reads of one connection give way to the nodes' threads. Used by one thread at a time.
 
     A connection waits only as long as it has been running since its last pause. So a single read does not wait at
-    all, and a series of reads spends at most half of its time waiting. Only a long series beside others waits longer.
+    all, and a series of reads spends at most half of its time waiting. Only a long series in a crowd waits longer.
     """
 
     __slots__ = ("_credit", "_last_read", "_series")
@@ -131,7 +146,7 @@ class ReadThrottle:
         self._last_read = now
         self._credit = min(self._credit + ran, MAX_WAIT_SECONDS) if ran < PAUSE_SECONDS else 0.0
         self._series = self._series + ran if ran < PAUSE_SECONDS else 0.0
-        if self._series > SERIES_SECONDS and PRIORITY.sleep_through_writes(self, now):
+        if self._series > SERIES_SECONDS and PRIORITY.sleep_through_writes(id(self), now):
             self._last_read = monotonic()
         elif self._credit > 0 and PRIORITY.hold_back(now, self._credit):
             self._last_read = monotonic()

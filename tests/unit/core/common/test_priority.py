@@ -7,9 +7,14 @@ import pytest
 
 from django_raftsqlite.core.common import priority
 from django_raftsqlite.core.common.priority import (
+    CYCLE_SECONDS,
+    LOAD_SECONDS,
     MAX_WAIT_SECONDS,
     NAP_INTERVAL_SECONDS,
     PAUSE_SECONDS,
+    READERS_SECONDS,
+    SERIES_SECONDS,
+    WRITE_SECONDS,
     WRITES_LAST_SECONDS,
     Priority,
     ReadThrottle,
@@ -98,6 +103,75 @@ def test_readers_nap_now_and_then_and_only_while_writes_are_expected(clock):
     assert state.hold_back(clock.now + NAP_INTERVAL_SECONDS * 2, MAX_WAIT_SECONDS)
     assert not state.hold_back(clock.now + WRITES_LAST_SECONDS * 2, MAX_WAIT_SECONDS)
     assert len(naps) == 2
+
+
+class Crowd:
+    """Two connections that read in turn on the test's clock, in a process that uses some share of a processor."""
+
+    def __init__(self, monkeypatch, clock):
+        self.clock = clock
+        self.load = 1.0
+        self.has_writes = False
+        set_time(Priority, monotonic=lambda: clock.now, sleep=self._sleep, process_time=lambda: self.load * clock.now)
+        self.state = Priority()
+        monkeypatch.setattr(priority, "PRIORITY", self.state)
+        monkeypatch.setattr(self.state, "hold_back", lambda *_: False)
+        self.readers = [ReadThrottle(), ReadThrottle()]
+
+    def _sleep(self, seconds):
+        self.clock.now += seconds + 1e-6
+        if self.has_writes:
+            self.state.expect_writes()
+
+    def read(self, seconds):
+        """Read for some seconds, and return each read's wait."""
+        waits, end = [], self.clock.now + seconds
+        while self.clock.now < end:
+            for reader in self.readers:
+                self._sleep(0.0005)
+                began = self.clock.now
+                reader.give_way()
+                waits.append(self.clock.now - began)
+        return waits
+
+
+@pytest.fixture
+def crowd(monkeypatch, clock):
+    crowd = Crowd(monkeypatch, clock)
+    assert not any(crowd.read(3 * LOAD_SECONDS)), "there are no writes"
+    return crowd
+
+
+def test_a_crowd_sleeps_through_endless_writes_except_in_its_part_of_each_cycle(crowd):
+    crowd.has_writes = True
+    waits = crowd.read(50 * CYCLE_SECONDS)
+    assert max(waits) <= CYCLE_SECONDS - READERS_SECONDS + 0.001
+    assert sum(waits) == pytest.approx(50 * (CYCLE_SECONDS - READERS_SECONDS), rel=0.1)
+
+
+def test_a_single_write_costs_a_crowd_only_its_own_time(crowd):
+    crowd.state.expect_writes()
+    assert sum(crowd.read(3 * CYCLE_SECONDS)) <= WRITE_SECONDS
+
+
+def test_readers_are_no_crowd_in_a_process_that_has_time(crowd):
+    crowd.load = 0.3
+    crowd.read(3 * LOAD_SECONDS)
+    crowd.has_writes = True
+    assert not any(crowd.read(3 * CYCLE_SECONDS))
+
+
+def test_a_lone_reader_is_no_crowd(crowd):
+    del crowd.readers[0]
+    crowd.has_writes = True
+    assert not any(crowd.read(3 * CYCLE_SECONDS))
+
+
+def test_the_reads_after_a_connections_own_write_do_not_sleep_through_writes(crowd):
+    for reader in crowd.readers:
+        reader.note_write()
+    crowd.has_writes = True
+    assert not any(crowd.read(SERIES_SECONDS * 0.9))
 
 
 def test_a_forked_child_does_not_wait_for_its_parents_threads():
