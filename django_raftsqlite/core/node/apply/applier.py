@@ -68,10 +68,7 @@ BATCH_SECONDS = 0.01
 BRIEF_BYTES = 16 * 1024
 """The maximum total size of entries that the loop thread applies directly, to save waking the apply thread."""
 BRIEF_PAUSE_ENTRIES = 32
-"""The most entries that go straight to the apply thread after the loop thread could not apply one itself.
-
-Their number doubles with each such attempt in a row, so a single other write does not slow a series of INSERTs.
-"""
+"""The number of entries that go straight to the apply thread after the loop thread could not apply one itself."""
 Done = Callable[[Exception | None], object]
 
 
@@ -212,7 +209,6 @@ class Applier:
         self._queue: queue.SimpleQueue[Task] = queue.SimpleQueue()
         self._working = threading.Lock()
         self._brief_from = 0
-        self._brief_pause = 1
         self._put_off: deque[Committed] = deque()
         self.guard = FileGuard(file_listener, machine, arbiter, applier=self, halted=halted)
         self.confirmation = Confirmation(build, machine)
@@ -291,8 +287,7 @@ class Applier:
         ):
             self._apply_batch(entries, brief=True)
             if entries:
-                self._brief_from = entries[0][0] + self._brief_pause
-            self._brief_pause = min(2 * self._brief_pause, BRIEF_PAUSE_ENTRIES) if entries else 1
+                self._brief_from = entries[0][0] + BRIEF_PAUSE_ENTRIES
 
     def hand_over(self) -> None:
         """Pass the entries that :meth:`put` has queued to the apply thread. Loop thread."""
