@@ -83,6 +83,27 @@ def canonical(text: Any) -> str | None:
     return None if text is None else dump(parse(text.decode() if isinstance(text, bytes) else str(text)))
 
 
+def canonical_of_plain(value: Any, depth: int = 0) -> str:
+    """Return the canonical text of a value, without writing and parsing another text first.
+
+    Raise TypeError unless it has only Python's own lists, dictionaries, texts, small integers, booleans and None.
+    """
+    kind = type(value)
+    if kind is str and not _REFUSED.search(value):
+        return quote(value)
+    if kind is int and value.bit_length() <= 64:
+        return str(value)
+    if kind is bool or value is None:
+        return dump(value)
+    if kind is list and depth < MAX_DEPTH:
+        return "[" + ",".join([canonical_of_plain(each, depth + 1) for each in value]) + "]"
+    if kind is dict and depth < MAX_DEPTH and {str}.issuperset(map(type, value)):
+        keys = sorted(value, key=key_order)
+        members = [f"{canonical_of_plain(key)}:{canonical_of_plain(value[key], depth + 1)}" for key in keys]
+        return "{" + ",".join(members) + "}"
+    raise TypeError
+
+
 def by_value(text: str | None) -> str | None:
     """`pg1_json_value(json)`: return a text that is the same for all equal values."""
     return _STRING_OR_ZERO.sub(r"\1", text) if text and ".0" in text else text

@@ -16,6 +16,7 @@ from django.db.models.expressions import Col
 from django.db.models.functions import Coalesce
 
 from ...core import exceptions
+from ...core.common.interruptions import suppress
 from ..functions import arrays
 from ..functions import json as jsonb
 from .expressions.calls import djangos_field
@@ -137,6 +138,9 @@ class ContainerOperations:
     connection: Any
 
     def adapt_json_value(self, value: Any, encoder: Any) -> Any:
+        if encoder is None:
+            with suppress(TypeError):
+                return jsonb.canonical_of_plain(value)
         return computed(jsonb.canonical, super().adapt_json_value(value, encoder))  # type: ignore[misc]
 
     def get_db_converters(self, expression: Any) -> list[Any]:

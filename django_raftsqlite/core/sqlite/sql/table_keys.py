@@ -54,9 +54,9 @@ class Unique(NamedTuple):
 
     def key(self, values: Sequence[SQLiteValue]) -> int:
         """Return the key of a lock, which is equal for all values that the index considers equal."""
-        if not self.name and type(rowid := _comparable(values[0], str)) is int and 0 < rowid < HASHED:
+        compared = [self.name, *self.compared(values)]
+        if not self.name and type(rowid := compared[1]) is int and 0 < rowid < HASHED:
             return rowid
-        compared = [self.name, *map(_comparable, values, self.collations)]
         return HASHED + int.from_bytes(hashlib.blake2b(pack(compared), digest_size=7).digest(), "big")
 
 
