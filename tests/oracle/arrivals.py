@@ -58,7 +58,7 @@ def _unlock() -> None:
 
 
 def _has_write_lease() -> bool:
-    """Return whether the statement runs on a job's own view. Nothing can arrive then, since the visitor would wait."""
+    """Return whether the statement runs on a job's own view. A visitor would wait then, so none arrives."""
     return connection.connection.transaction.session is not None
 
 
