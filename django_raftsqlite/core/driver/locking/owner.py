@@ -144,7 +144,9 @@ class RowLocks:
         return [lock for lock in distinct if lock in uncovered]
 
     def had_before_statement(self, locks: Sequence[RowLock]) -> bool:
-        """Return whether an earlier statement has locked the row or the table of one of some locks."""
+        """Return whether an earlier statement may have locked what one of some locks stands for."""
+        if any(lock.key == WHOLE for lock in locks):
+            return True
         keys = {lock[:2] for lock in locks}
         keys.update([(table, WHOLE) for table in {"", *(lock.table for lock in locks)}])
         keys.difference_update(key for key, before in self._journal[self.statement_mark :] if not before)

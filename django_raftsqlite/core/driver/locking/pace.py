@@ -87,7 +87,7 @@ class JobPace:
         self._overhead = 0.0
 
     def replayed_under_lease(self, seconds: float) -> None:
-        """Record how long it took to replay the write set. A plain INSERT may have put that off."""
+        """Record how long it took to replay the write set. An INSERT of values may have put that off."""
         if self._pause is not None:
             self._cost = self._pause + seconds
             self._pause = None

@@ -21,7 +21,7 @@ from ...sqlite.lock_modes import PROBE
 from ...sqlite.sql.classify import FOR_UPDATE_SKIP_LOCKED, markers
 from ...sqlite.sql.narrowing import narrowed_write
 from ...sqlite.sql.selects import parse_locking_select
-from ...sqlite.text import MAX_CACHED_LENGTH, traits
+from ...sqlite.text import MAX_CACHED_LENGTH, cached_if_short, traits
 from ..errors import from_statement
 from .owner import RowLocked, RowLocks
 from .selection import Selection
@@ -70,7 +70,6 @@ class LockingStatement:
         self.runs = 0
         self.free_seconds = 0.0  # of the last run, by which the statement's deadline is postponed
         self._key = _only_key(statement.sql) if len(statement.sql) <= MAX_CACHED_LENGTH else None
-        self.is_plain_insert = self._key == ""
         self.needs_write_set = False  # whether it has met a row that its transaction may have written
         self.is_current = False
         self._locks = locks
@@ -103,6 +102,11 @@ class LockingStatement:
         self.needed = self.outcome.access_set.locks if self.outcome.access_set else ()
         if self.runs > PROBED_RUNS:
             self.needed = [lock for lock in self.needed if lock.mode != PROBE]
+
+    @property
+    def inserts_values(self) -> bool:
+        """Whether the statement is an INSERT that reads no rows but those with which it collides."""
+        return _inserts_values(self.statement.sql)
 
     @property
     def access_set(self) -> AccessSet | None:
@@ -236,6 +240,11 @@ def _only_key(sql: str) -> str | None:
     if found is None or _READS_MORE.search(found[1] or found[2] or found[3] or "") or (found[3] and bare == sql):
         return None
     return found[4] or ""
+
+
+@cached_if_short(512)
+def _inserts_values(sql: str) -> bool:
+    return sql.startswith("INSERT INTO ") and not _READS_MORE.search(sql.replace(" ON CONFLICT", ""))
 
 
 def _is_among(lock: RowLock, ids: NewIds) -> bool:

@@ -21,8 +21,8 @@ class NeedsSpeculation(Exception):
 class OwnView:
     """The view that has a transaction's write set. It is borrowed for each statement, and replayed if it is gone.
 
-    A job's plain INSERT needs no replay, since earlier writes matter only if it collides with them, which its locks
-    show. So an import runs on a *partial* view, and takes no longer for each row as it grows.
+    A job's INSERT of values needs no replay, since earlier writes matter only if it collides with them, which its
+    locks show. So an import runs on a *partial* view, and takes no longer for each row as it grows.
 
     ``on_replay`` is told how many seconds each replay took. The thread that holds the transaction's mutex owns the
     object.
@@ -73,22 +73,23 @@ class OwnView:
         view.content = self._content
 
     def _needs_no_replay(self, view: View, run: LockingStatement | None) -> bool:
-        if run is None or not run.is_plain_insert or run.needs_write_set:
+        if run is None or not run.inserts_values or run.needs_write_set:
             return False
         is_import = self._writing.activity.is_job and not self._writing.write_set.dependent
-        return is_import and view.only_adds_rows(run.statement.sql)
+        return is_import and view.inserts_alone(run.statement.sql)
 
     def lacked_writes(self, run: LockingStatement) -> bool:
         """Return whether a statement must run again, since the writes that the view lacks may affect its outcome."""
         if not self._is_partial:
             return False
         _, _, _, _, write_set, locks, _ = self._writing
-        if run.access_set is None or locks.had_before_statement(run.needed):
+        found = run.access_set
+        if found is None or not found.is_row_local or locks.had_before_statement(found.locks):
             run.needs_write_set = True
             self.forget()
             return True
-        if run.access_set.references and not write_set.may_violate_foreign_keys:  # it may have deleted a parent
-            parents = [RowLock(table, key, SHARED) for *_, table, key in run.access_set.references if key is not None]
+        if found.references and not write_set.may_violate_foreign_keys:  # it may have deleted a parent
+            parents = [RowLock(table, key, SHARED) for *_, table, key in found.references if key is not None]
             write_set.may_violate_foreign_keys = locks.had_before_statement(parents)
         return False
 

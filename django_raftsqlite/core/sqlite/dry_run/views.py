@@ -139,8 +139,8 @@ class View:
         """Return whether a statement names a function, collation or module of the project or of an extension."""
         return bool(self._foreign) and not self._foreign.isdisjoint(scan(sql).words)
 
-    def only_adds_rows(self, sql: str) -> bool:
-        """Return whether an INSERT's rows and ids depend on no other row, unless they collide with it."""
+    def inserts_alone(self, sql: str) -> bool:
+        """Return whether the rows and ids of an INSERT of values depend only on those with which they collide."""
         table = self._keys_of(target_table(sql))
         if table is None or not table.is_plain or table.name.startswith(PREFIX) or self.names_foreign_code(sql):
             return False

@@ -1,4 +1,4 @@
-"""A job's plain INSERTs need no replay of its earlier writes, and give the answers that a replay would give."""
+"""A job's INSERTs of values need no replay of its earlier writes, and give the answers that a replay would give."""
 
 from __future__ import annotations
 
@@ -73,6 +73,35 @@ def test_an_insert_takes_a_value_that_its_job_has_freed(site, frees):
     assert interrupted(site, job, frees, add("b")) == [(4,)]
     job.commit()
     assert site.rows("SELECT id FROM item WHERE name = 'b'") == [(4,)]
+
+
+UPSERT = "INSERT INTO item (name, n) VALUES ('{}', 5) ON CONFLICT (name) DO UPDATE SET n = n + excluded.n RETURNING n"
+IGNORING = "INSERT INTO item (name, n) VALUES ('{}', 5) ON CONFLICT DO NOTHING RETURNING n"
+
+
+def test_upserts_of_other_rows_replay_nothing(site):
+    job = begin(site)
+    with mock.patch.object(write_set.WriteSet, "replay", side_effect=AssertionError):
+        interrupted(site, job, UPSERT.format("b"), UPSERT.format("d"), IGNORING.format("c"), IGNORING.format("e"))
+    job.commit()
+    assert site.rows("SELECT name, n FROM item") == [("a", 0), ("b", 5), ("c", 0), ("d", 5), ("e", 5)]
+
+
+@pytest.mark.parametrize(
+    ("earlier", "name", "upserted", "ignored"),
+    [
+        (UPSERT.format("d"), "d", 10, True),
+        ("UPDATE item SET n = 2 WHERE id = 2", "b", 7, True),
+        ("UPDATE item SET name = 'd', n = 1 WHERE id = 2", "d", 6, True),
+        ("UPDATE item SET name = 'd', n = 1 WHERE id = 2", "b", 5, False),
+        ("DELETE FROM item WHERE id = 2", "b", 5, False),
+    ],
+)
+def test_an_upsert_sees_what_its_job_has_done_to_its_row(site, earlier, name, upserted, ignored):
+    for sql, rows in ((UPSERT, [(upserted,)]), (IGNORING, [] if ignored else [(5,)])):
+        job = begin(site)
+        assert interrupted(site, job, earlier, sql.format(name)) == rows
+        job.rollback()
 
 
 def test_an_automatic_id_follows_an_explicit_one_of_its_job(site):
