@@ -43,6 +43,8 @@ def assigned(field: Any, value: Any, connection: Any) -> Any:
     """Return what to store for the result of ``get_db_prep_save()``. Raise DataError if the column cannot hold it."""
     if value is None:
         return None
+    if type(value) in {str, int} and type(field) in types.SIMPLE_FIELDS:  # most values
+        return _checked(field, field, value, connection)
     if isinstance(value, DatabaseDefault):  # SQLite's INSERT repeats the default, which may have another type
         value = value.expression  # type: ignore[attr-defined]
     if search_type := search.search_type(field):
@@ -52,6 +54,10 @@ def assigned(field: Any, value: Any, connection: Any) -> Any:
     column = types.column_field(field)
     if isinstance(value, list | tuple | str) and is_container(column):
         return stored(value, column)
+    return _checked(field, column, value, connection)
+
+
+def _checked(field: Any, column: Any, value: Any, connection: Any) -> Any:
     try:
         return _fitted(column, value, connection)
     except exceptions.DataError as error:

@@ -195,7 +195,8 @@ class SQLInsertCompiler(_Writing, plain_compiler.InsertingPlainRows):
         return super().field_as_sql(field, placeholder, value)
 
     def prepare_value(self, field: Any, value: Any) -> Any:
-        prepared = assigned(field, super().prepare_value(field, as_written(field, value)), self.connection)
+        given = value if type(value) in {str, int} else as_written(field, value)
+        prepared = assigned(field, super().prepare_value(field, given), self.connection)
         if self.query.on_conflict and field in self._unique_values:
             self._unique_values[field].append(prepared)
         return prepared

@@ -108,14 +108,14 @@ class LockTable:
         """Return the others whose locks exclude a request."""
         name = lock.table
         key = lock.key
-        excluded = conflicts(lock.mode)
         if not name:
             found = list(self.holders)
-        elif (table := self._tables.get(name)) is None:
-            found = []
+        elif (table := self._tables.get(name)) is None or len(table.modes) == (asker in table.modes):
+            found = []  # no other has a lock in the table
         elif key == WHOLE:
-            found = [holder for holder, modes in table.modes.items() if modes & excluded]
+            found = [holder for holder, modes in table.modes.items() if modes & conflicts(lock.mode)]
         else:
+            excluded = conflicts(lock.mode)
             found = [
                 each for each in (*table.index.get(key, ()), *table.unindexed) if each.mode_of(name, key) & excluded
             ]
