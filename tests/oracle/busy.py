@@ -20,7 +20,7 @@ from django_raftsqlite.core.driver.locking import merging, pace, write_set
 from django_raftsqlite.core.driver.read_committed import under_lease
 from django_raftsqlite.core.driver.states import TransactionState
 from django_raftsqlite.core.node.rows import lock_manager, lock_table
-from django_raftsqlite.core.sqlite.dry_run import touched_rows
+from django_raftsqlite.core.sqlite.dry_run import reread_rows, touched_rows
 from django_raftsqlite.core.sqlite.sql.direct_writes import Schema
 
 from .models import Product
@@ -37,6 +37,12 @@ FAULTS = {
 
 _patches = ExitStack()
 _habit = SimpleNamespace(yields=True)
+_named_rows = touched_rows.TouchedRows._named_rows
+
+
+def _unless_rereadable(touched, *arguments):
+    """Take each large statement for one that is too large to record, if its rows can be read from the tables."""
+    return None if touched.is_large and reread_rows.can_reread(touched) else _named_rows(touched, *arguments)
 
 
 def lower_limits(seed: int, fault: str | None) -> None:
@@ -54,7 +60,7 @@ def lower_limits(seed: int, fault: str | None) -> None:
         (_habit, "yields", random.random() < 0.5),
         (activity, "JOB_WORK", random.choice([0, 1])),  # 0: even the first statement may run on the job's own view
         (under_lease, "SIGN_OF_LIFE_SECONDS", random.choice([0.0, 0.02])),
-        (touched_rows, "MAX_LARGE_ROWS", random.choice([0, 1000])),  # 0: each large statement's rows are reread
+        (touched_rows.TouchedRows, "_named_rows", random.choice([_unless_rereadable, _named_rows])),
     ]
     _patches.close()
     for owner, name, value in [*changes, *([FAULTS[fault]] if fault else [])]:

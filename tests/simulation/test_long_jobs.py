@@ -11,6 +11,7 @@ from django_raftsqlite.core.driver import activity
 from django_raftsqlite.core.driver.locking import pace
 from django_raftsqlite.core.driver.locking.write_set import WriteSet
 from django_raftsqlite.core.exceptions import HostLost, TransactionConflict, Unavailable
+from django_raftsqlite.core.sqlite.dry_run.views import View
 
 from .scripted import scripted
 from .transactions import CREATE, FIRST, OTHER, THIRD, alone, atomic, hold, keep_busy, keep_the_write_lock
@@ -21,8 +22,11 @@ CYCLE_SECONDS = 1.1
 
 
 @contextmanager
-def with_slow_returns(**settings):
-    """Yield a cluster on which a transaction with a few rows is large, and takes a while to return."""
+def with_slow_returns(*, spares_inserts=False, **settings):
+    """Yield a cluster on which a transaction with a few rows is large, and takes a while to return.
+
+    Unless it ``spares_inserts``, an INSERT needs the replay, as any other statement does.
+    """
     replay = WriteSet.replay
 
     def slowly(write_set, *arguments, **options):
@@ -32,6 +36,7 @@ def with_slow_returns(**settings):
     with (
         mock.patch.object(activity, "JOB_WORK", 50),
         mock.patch.object(WriteSet, "replay", slowly),
+        mock.patch.object(View, "inserts_alone", View.inserts_alone if spares_inserts else lambda *_: False),
         scripted(**settings) as cluster,
     ):
         yield cluster
@@ -57,6 +62,14 @@ def test_a_request_with_several_writes_waits_for_a_job_only_once():
             assert cluster.do(machine, log_in).seconds < CYCLE_SECONDS + RETURN_SECONDS
             cluster.let_pass(0.1)
         assert not saving.over and len(cluster.end(saving).result) == 606
+
+
+def test_nobody_waits_for_an_import_that_leaves_pauses():
+    with with_slow_returns(spares_inserts=True) as cluster:
+        saving = job(cluster, 300)
+        while not saving.over:
+            assert cluster.do(cluster.third, alone(FIRST)).seconds < 0.1
+        assert len(saving.result) == 306
 
 
 def test_a_writer_that_waits_for_a_job_does_not_also_wait_for_its_commit():

@@ -9,7 +9,6 @@ from itertools import chain, groupby, pairwise
 from operator import xor
 
 from ...exceptions import InternalError
-from ...sqlite.dry_run import touched_rows
 from ...sqlite.dry_run.commands import Replay
 from ...sqlite.dry_run.views import CommittedState
 from ...sqlite.entry import (
@@ -31,7 +30,6 @@ from ...sqlite.entry import (
 from ...sqlite.errors import StatementError
 from ...sqlite.lock_modes import SHARED
 from ...sqlite.replay.write_sets import hash_rows
-from ...sqlite.sql.narrowing import narrowed_write
 from ...sqlite.sql.table_keys import TableKeys
 from ...sqlite.text import shortened
 from ..counting import Inserted
@@ -82,19 +80,6 @@ class Write:
         if self.access_set.is_row_local:
             return [*merged([(self.statement, pinned)])] if pinned else []
         return [pinned_statement(self.statement, pinned, pinned.values) if pinned else self.statement]
-
-    def narrow(self) -> None:
-        """Restrict a large write without a pinned form to its rows, so that a replay finds none that others add."""
-        found = self.access_set.found
-        if (
-            self.access_set.unrepeatable
-            and not self.access_set.pinned
-            and found
-            and len(found.keys) > touched_rows.LARGE_ROWS
-        ):
-            sql, _ = narrowed_write(self.statement.sql, found.columns[""], found.keys)
-            self.statement = self.statement._replace(sql=sql)
-            self.access_set = self.access_set._replace(found=None)
 
     def encode(self) -> bytes:
         """Return the bytes by which a Replay repeats a row-local write, or no bytes if that changes nothing."""
@@ -203,7 +188,6 @@ class WriteSet:
                 except CannotPin:  # The counter stays, so the next INSERT of another writer meets a lock and waits.
                     unpinned.add(write.ids.table)
             write.ids = None
-            write.narrow()
         highest, self._highest_ids = self._highest_ids, {}
         return {table: last for table, last in highest.items() if table not in unpinned}
 

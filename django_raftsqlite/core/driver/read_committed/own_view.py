@@ -43,11 +43,12 @@ class OwnView:
     @contextmanager
     def borrowed(self, run: LockingStatement | None = None) -> Iterator[View]:
         """Lend a view of the newest state, with as much of the write set as a statement needs."""
-        node, activity, _, lease, _, _, _ = self._writing
         try:
-            view = self._view = node.views.borrow(activity, self._content, lease.pragmas)
+            view = self._borrow()
             if self._is_partial and view.content is self._content and not self._needs_no_replay(view, run):
-                view.reset(lease.pragmas)
+                self.forget()
+                self.give_back()
+                view = self._borrow()
             if view.content is not self._content:
                 self._fill(view, run)
             yield view
@@ -57,6 +58,11 @@ class OwnView:
             raise
         finally:
             self.give_back()
+
+    def _borrow(self) -> View:
+        node, activity, _, lease, _, _, _ = self._writing
+        self._view = node.views.borrow(activity, self._content, lease.pragmas)
+        return self._view
 
     def _fill(self, view: View, run: LockingStatement | None) -> None:
         write_set = self._writing.write_set

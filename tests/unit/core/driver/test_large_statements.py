@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
 import pytest
 
 from django_raftsqlite.core.exceptions import IntegrityError, TransactionConflict
@@ -152,7 +154,7 @@ def test_it_waits_for_its_whole_table_if_the_rowids_do_not_name_all_its_rows(sit
 @pytest.fixture
 def passing(site):
     """A checkout, and a job that has the write lease and has updated many other rows of the same table."""
-    checkout = paused(site, FIRST, ADD)
+    checkout = paused(site, FIRST, "INSERT INTO item (id) VALUES (2001)")
     return checkout, begin(site, JOBS["an update"][0])
 
 
@@ -220,3 +222,14 @@ def test_a_large_insert_waits_for_a_parent_that_is_being_deleted(site):
     holder.commit()
     with pytest.raises(IntegrityError):
         commit.result(scaled(5))
+
+
+def test_a_matching_row_that_arrives_in_its_pause_is_left_alone_or_fails_it(site, passing, limit):
+    checkout, job = passing
+    job.transaction.yield_lock(Urgency.NOW)
+    checkout.execute("INSERT INTO item (id) VALUES (3000)")
+    checkout.commit()
+    is_pinned = limit != "too many new values"
+    with nullcontext() if is_pinned else pytest.raises(TransactionConflict):
+        job.commit()
+    assert site.rows("SELECT n FROM item WHERE id IN (2, 3000)") == [(5 * is_pinned,), (0,)]
