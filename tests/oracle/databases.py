@@ -20,7 +20,7 @@ from tests.support.ports import free_ports
 from tests.support.postgresql import running_postgresql
 
 from .client import DEADLOCK, LOOK, RESTART, RETRY, Report, serve
-from .imitations import Imitation, may_be_passed
+from .imitations import Imitation, locks_a_table, may_be_passed
 
 CLIENTS = "ABCDE"
 MORE_CLIENTS = "abcdefghijklmnopqrstuvwxy"
@@ -160,6 +160,8 @@ class Postgresql(Database):
                 waits = self._waits() if left else {}
                 while left and self._send_back(waits, left, sent_back):
                     waits = self._waits()
+                if not reports.keys().isdisjoint(waiting) and self._line_up_again(waits, left, sent_back):
+                    waits = self._waits()
                 running = next((name for name in sorted(left, key=sent_back.__contains__) if not waits[name]), None)
                 if running is None and (circle := _deadlocked(waits)):
                     alone = {name for name in circle if not self.reports[name].in_transaction}
@@ -212,6 +214,18 @@ class Postgresql(Database):
                 if name in waits[other]
             )
         ]
+        for name in found:
+            self._restart(name, suspended=True)
+            sent_back.add(name)
+        return bool(found)
+
+    def _line_up_again(self, waits: Mapping[str, list[str]], left: Sequence[str], sent_back: set[str]) -> bool:
+        """Put the woken statements behind an earlier waiter for a table, which another has passed. Others need not."""
+        passed = (
+            place for place, name in enumerate(left) if name in sent_back and locks_a_table(self.reports[name].sql)
+        )
+        later = left[next(passed, len(left)) :]
+        found = [name for name in later if not waits[name] and name not in sent_back]
         for name in found:
             self._restart(name, suspended=True)
             sent_back.add(name)
