@@ -5,7 +5,7 @@ import pytest
 from django_raftsqlite.core.node.messages.locks import Access, Action, Ids, LockCall, Owner, Reply
 from django_raftsqlite.core.node.rows.lock_manager import LockManager
 from django_raftsqlite.core.sqlite.entry import RowLock
-from django_raftsqlite.core.sqlite.lock_modes import LOCKED
+from django_raftsqlite.core.sqlite.lock_modes import CHANGED, LOCKED, PROBE
 
 
 def test_a_commit_enters_the_log_although_it_ends_the_wait_of_its_owners_abandoned_list():
@@ -57,3 +57,18 @@ def test_a_report_loses_against_a_transaction_that_has_gone_on_with_the_row(end)
     elif end == "rollback":
         manager.request("node", LockCall(Owner("first"), Action.RELEASE, number=7))
     assert report(manager, "second", 15) is Reply.LOST
+
+
+@pytest.mark.parametrize(("applied", "reply"), [(10, Reply.GRANTED), (11, Reply.WAITING)])
+def test_a_collision_waits_for_a_rows_next_writer_only_if_it_has_seen_the_last_ones_change(applied, reply):
+    manager = LockManager(1, 10, 0)
+    manager.set_lease(None, is_open=True)
+    written = ROW._replace(mode=LOCKED | CHANGED)
+    manager.request("node", LockCall(Owner("last"), Action.WAIT, [written], number=1))
+    manager.last_index += 1
+    manager.enter(Access([], "last", 2))
+    manager.request("node", LockCall(Owner("next"), Action.WAIT, [written], number=1))
+    probe = ROW._replace(mode=PROBE)
+    manager.request("node", LockCall(Owner("colliding"), Action.WAIT, [probe], number=1, applied=applied))
+    answer = manager.answers[-1][2]
+    assert answer.reply is reply and answer.floor == (11 if reply is Reply.GRANTED else 0)
