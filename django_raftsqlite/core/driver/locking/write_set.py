@@ -29,7 +29,7 @@ from ...sqlite.entry import (
 )
 from ...sqlite.errors import StatementError
 from ...sqlite.lock_modes import SHARED
-from ...sqlite.replay.write_sets import hash_rows
+from ...sqlite.replay.write_sets import hash_rows, reservation
 from ...sqlite.sql.table_keys import TableKeys
 from ...sqlite.text import shortened
 from ..counting import Inserted
@@ -54,6 +54,7 @@ class Write:
     - ``statement`` repeats a write that has no pinned form, and ``encoded`` has the statements of a row-local one.
     - ``ran`` is the original statement, while that is what the speculative connection has run. ``ids`` are those that
       it got there. ``inserted`` is its new rowid, which a replay compares if no lock covers it (a virtual table).
+    - ``counted`` has the ids by which it raised a counter there, automatic or not.
     - ``renewed`` is the access set of a large statement's run that recorded all rows.
     - ``lock_mark`` is the point in the locks' journal to which a rollback of this write returns.
     - ``before`` has the committed hash of each row in the access set, once that has been read.
@@ -66,6 +67,7 @@ class Write:
     changes_rows: bool
     ran: Statement | None = None
     ids: NewIds | None = None
+    counted: NewIds | None = None
     inserted: Inserted | None = None
     renewed: AccessSet | None = None
     undone: bool = True
@@ -78,12 +80,24 @@ class Write:
         if self.encoded:
             return [*map(make_statement, unpack(self.encoded))]
         if self.access_set.is_row_local:
-            return [*merged([(self.statement, pinned)])] if pinned else []
-        return [pinned_statement(self.statement, pinned, pinned.values) if pinned else self.statement]
+            return [*merged([(self.statement, pinned)] if pinned else []), *self.counter_statements()]
+        if pinned is None:
+            return [self.statement]
+        return [pinned_statement(self.statement, pinned, pinned.values), *self.counter_statements()]
+
+    def counter_statements(self) -> list[Statement]:
+        """Return the statements that use up the ids of skipped or updated rows, which the pinned form lacks.
+
+        A later write that is repeated by its own SQL would otherwise get other ids than the application has seen.
+        """
+        ids = self.counted
+        if ids is None or any(lock[:2] == (ids.table, ids.last) for lock in reversed(self.access_set.locks)):
+            return []
+        return [Statement(*write, 0, 0) for write in reservation(ids.table, ids.last)]
 
     def encode(self) -> bytes:
         """Return the bytes by which a Replay repeats a row-local write, or no bytes if that changes nothing."""
-        if self.access_set.pinned and not self.encoded:
+        if (self.access_set.pinned or self.counted) and not self.encoded:
             self.encoded = _encoded(self.replayed())
         return self.encoded
 
@@ -289,12 +303,15 @@ def _row_of(table: TableKeys, key: Row) -> Row:
 
 
 def _repeat(execute: Callable[[Statement], Result], write: Write, *, is_same_state: bool) -> AccessSet:
-    (statement,) = write.replayed()
+    statement, *counter_statements = write.replayed()
     result = execute(statement)
+    for each in counter_statements:
+        execute(each)
+    has_same_ids = write.ids is None or write.access_set.pinned or write.ids == result.new_ids
     found = result.access_set or AccessSet()
     has_same_rows = is_same_state or found.digest == write.access_set.digest
     has_same_rowid = write.access_set.locks or not write.inserted or write.inserted.again(result.lastrowid)
-    if result_digest(0, result) != statement.expect or not (has_same_rows and has_same_rowid):
+    if result_digest(0, result) != statement.expect or not (has_same_rows and has_same_rowid and has_same_ids):
         raise rolled_back(f"one of its statements would now give a different result: {shortened(statement.sql)!r}")
     return found
 
@@ -315,7 +332,9 @@ def _joined(writes: list[Write]) -> Write:
         is_row_local=True,
         rows=[row for each in access_sets for row in each.rows],
     )
-    encoded = _encoded(merged((each.statement, each.access_set.pinned) for each in writes if each.access_set.pinned))
+    statements = merged((each.statement, each.access_set.pinned) for each in writes if each.access_set.pinned)
+    last_counted = {write.counted.table: write for write in writes if write.counted}
+    encoded = _encoded(chain(statements, *(write.counter_statements() for write in last_counted.values())))
     before = [hashed for write in writes for hashed in write.before]
     return Write(
         writes[0].statement,

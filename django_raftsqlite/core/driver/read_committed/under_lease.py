@@ -107,6 +107,7 @@ class LeaseRunner:
                 lease.replay_seconds += cost
                 lease.report_replay_time()
             write.ran = write.statement if writes else None
+            write.counted = ids if (ids := run.outcome.new_ids) and ids.reservable else None
         return write
 
     def _lock(self, run: LockingStatement, *, writes: bool, in_transaction: bool) -> Write | None:

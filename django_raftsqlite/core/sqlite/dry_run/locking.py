@@ -44,7 +44,7 @@ def replay(connection: SQLiteConnection, command: Replay, prepare: Callable[[str
                 prepare(sql)
                 clock.enter(moment, seed)
                 connection.execute(sql, parameters)
-                if rowcount_digest(connection.changes()) != expect:
+                if expect is not None and rowcount_digest(connection.changes()) != expect:
                     return Result(rowcount=0)
     finally:
         clock.leave()

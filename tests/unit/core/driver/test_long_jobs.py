@@ -390,3 +390,45 @@ def test_a_transaction_that_has_dropped_a_lock_fails_at_its_next_yield_or_commit
     assert job.lost == yields
     with pytest.raises(TransactionConflict, match=r"lost its lock on .* item"):
         job.commit()
+
+
+def names(prefix, count, action=""):
+    return f"INSERT INTO item (name) VALUES {', '.join(f'({prefix + str(n)!r})' for n in range(count))} {action}"
+
+
+@pytest.mark.parametrize("visits", [0, 1])
+@pytest.mark.parametrize("count", [2, 20], ids=["small", "large"])
+@pytest.mark.parametrize("action", ["ON CONFLICT DO NOTHING", "ON CONFLICT (name) DO UPDATE SET n = 1"])
+@pytest.mark.parametrize("around", [[], ["SAVEPOINT a", names("old", 2, "ON CONFLICT DO NOTHING"), "ROLLBACK TO a"]])
+def test_a_job_keeps_the_ids_that_follow_those_which_an_insert_has_used_up_without_a_row(
+    site, monkeypatch, around, action, count, visits
+):
+    site.rows(names("old", 20))
+    monkeypatch.setattr(touched_rows, "LARGE_ROWS", 10)
+    job = begin(site, names("a", 20), names("old", count, action), FIRST, *around, names("b", 20))
+    seen = job.execute("SELECT id, name FROM item").fetchall()
+    job.transaction.yield_lock(Urgency.NOW)
+    for _ in range(visits):
+        site.rows(VISIT)
+    assert job.execute("SELECT id, name FROM item").fetchall() == seen
+    job.commit()
+    assert site.rows("SELECT id, name FROM item") == seen
+
+
+def test_a_trigger_keeps_the_ids_that_follow_those_which_an_insert_has_used_up_without_a_row(site):
+    site.rows("CREATE TRIGGER logs AFTER UPDATE ON keyless BEGIN INSERT INTO item (n) VALUES (NEW.n); END")
+    duplicate = "INSERT INTO item (name) VALUES ('a') ON CONFLICT DO NOTHING"
+    job = begin(site, "INSERT INTO page (body) VALUES ('text')", duplicate, "UPDATE keyless SET n = n")
+    seen = job.execute("SELECT id, n FROM item").fetchall()
+    job.transaction.yield_lock(Urgency.NOW)
+    job.commit()
+    assert site.rows("SELECT id, n FROM item") == seen
+
+
+def test_a_job_fails_rather_than_get_other_ids_than_it_has_seen(site, monkeypatch):
+    monkeypatch.setattr(touched_rows, "LARGE_ROWS", 10)
+    monkeypatch.setattr(write_set.Write, "counter_statements", lambda _: [])
+    job = begin(site, names("a", 20), "INSERT INTO item (name) VALUES ('a') ON CONFLICT DO NOTHING", names("b", 20))
+    job.transaction.yield_lock(Urgency.NOW)
+    with pytest.raises(TransactionConflict):
+        job.commit()
