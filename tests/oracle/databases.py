@@ -20,7 +20,7 @@ from tests.support.ports import free_ports
 from tests.support.postgresql import running_postgresql
 
 from .client import DEADLOCK, LOOK, RESTART, RETRY, Report, serve
-from .imitations import Imitation, locks_a_table, may_be_passed
+from .imitations import Imitation, locks_a_table, may_be_passed, waits_for_found_rows
 
 CLIENTS = "ABCDE"
 MORE_CLIENTS = "abcdefghijklmnopqrstuvwxy"
@@ -225,7 +225,8 @@ class Postgresql(Database):
             place for place, name in enumerate(left) if name in sent_back and locks_a_table(self.reports[name].sql)
         )
         later = left[next(passed, len(left)) :]
-        found = [name for name in later if not waits[name] and name not in sent_back]
+        woken = (name for name in later if not waits[name] and name not in sent_back)
+        found = [name for name in woken if waits_for_found_rows(self.reports[name].sql)]
         for name in found:
             self._restart(name, suspended=True)
             sent_back.add(name)
