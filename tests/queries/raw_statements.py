@@ -13,7 +13,7 @@ from decimal import Decimal as D
 from functools import partial
 from typing import Any, TypeAlias
 
-from django.db import DataError, NotSupportedError
+from django.db import DataError, NotSupportedError, connection
 
 from .databases import Answer, Databases
 from .deals import KEY, MIDNIGHT, NOON, databases_with_deals, outcome
@@ -32,6 +32,11 @@ VALUES: dict[str, list[Any]] = {
     "token": [KEY, str(KEY), KEY.hex],
     "paid": [True, "t", "false"],
 }
+COMPARISONS = [
+    *("({}, id) >= ({}, 2)", "(1, {}) IN ((1, {}))", "CASE {} WHEN {} THEN true END", "nullif({}, {}) IS NULL"),
+    *("CASE (1, {}) WHEN (1, {}) THEN true END", "({}, 1) IS NOT DISTINCT FROM ({}, 1)"),
+    *("CASE {} = {} WHEN 't' THEN true END", "nullif({} = {}, 't') IS NULL"),
+]
 FORMS = [
     *["{}"] * 12,
     *("coalesce({0}, {0})", "({})", "CASE WHEN id > 1 THEN {} END", "(SELECT s.{} FROM deal s WHERE s.id = 2)"),
@@ -57,8 +62,7 @@ def _on_columns(chance: random.Random) -> Statement:
         operand = chance.choice(FORMS).format(column)
         shape = chance.choice(["=", "<", "<=", ">", "<>", "IN", "NOT BETWEEN", "LIKE", "IS DISTINCT FROM"])
         if shape == "=" and chance.random() < 0.5:
-            form = chance.choice(["({}, id) >= ({}, 2)", "(1, {}) IN ((1, {}))", "CASE {} WHEN {} THEN true END"])
-            return form.format(operand, value(column))
+            return chance.choice(COMPARISONS).format(operand, value(column))
         if shape == "LIKE":
             params.append(chance.choice(["s%", "%e%", "a_b", "%\\%", "%-%", "_mile", "%.__", "t%", "%+00", "%\\\\%"]))
             return f"{chance.choice(['{}', 'CAST({} AS text)', 'code || {}']).format(operand)} LIKE %s"
@@ -88,6 +92,11 @@ GRAMMAR = {
         SELECT count(*) FROM deal WHERE <any> <sign> <any>
         SELECT count(*) FROM deal WHERE <any> IN (<any>, <any>)
         SELECT id FROM gauge WHERE <json> ORDER BY id
+        SELECT id FROM gauge WHERE <implied> ORDER BY id
+        SELECT id FROM gauge WHERE <implied> ORDER BY id
+        SELECT <quotient> FROM gauge ORDER BY id
+        SELECT count(*) FROM (<drawn>) s, deal a, deal b WHERE <twice>
+        WITH s AS (<drawn>) SELECT count(*) FROM s, deal a, deal b WHERE <twice>
         SELECT count(*) FROM (<merged>) s
         SELECT id FROM deal WHERE <condition> ORDER BY id
         SELECT id FROM (SELECT * FROM <deals> ORDER BY <position>, 1 LIMIT 2) s ORDER BY id
@@ -147,8 +156,36 @@ GRAMMAR = {
     "extreme": """
         weight * <edge> ; <edge> / weight ; weight * <edge> * <edge> ; 1 + 1 / (weight * <edge>) ; weight * weight
         weight * 7e307 + weight * <edge> ; n / 2 * weight - <edge> ; id - n / 2 + -weight / <edge> * '2'
+        round(weight * <edge>) ; round(weight * <large>) ; CAST(<nearest>(weight * <large>) AS bigint)
         degrees(weight * <edge>) ; weight / id ; weight * CAST('Infinity' AS float) + <edge>
     """,
+    "large": "1 ; 3 ; 1e15 ; 900719925474099 ; 1e20 ; -1e20",
+    "nearest": "round ; <rounding>",
+    "quotient": """
+        <whole_float> / 2 ; 7 / <whole_float> ; (<whole_float> + 2) / 2 ; <whole_float> / 2.0 ; <whole_float> * 0.5
+        (SELECT x / 2 FROM (SELECT <whole_float> AS x) s) ; coalesce(<whole_float>, 1) / 2
+    """,
+    "whole_float": "<nearest>(<constant>) ; <nearest>(<constant>) ; sign(<constant>)",
+    "constant": "7 ; -3 ; 7.5 ; 3 + 4 ; abs(-7) ; '7' ; $small",
+    "drawn": """
+        SELECT <draw> AS r FROM deal ; SELECT <draw> AS r FROM deal LIMIT 4 ; SELECT <draw> AS r
+        SELECT <draw> AS r FROM deal GROUP BY id ; SELECT * FROM (SELECT <draw> AS r FROM deal) t
+        SELECT column1 AS r FROM (VALUES (<draw>)) t ; SELECT rand() AS r FROM deal UNION ALL VALUES (0.5)
+    """,
+    "draw": "random() ; rand() ; rand() * 2 ; randomblob(16)",
+    "twice": "r = r ; r <> r ; r IN (r, r)",
+    "implied": """
+        CASE <key> WHEN <other> THEN true END ; CASE <key> WHEN '"x"' THEN false WHEN <other> THEN true END
+        CASE (<key>, 1) WHEN (<other>, 1) THEN true END ; CASE true WHEN <key> = <other> THEN true END
+        nullif(<key>, <other>) IS NULL ; nullif(<other>, <key>) IS NULL ; nullif(<key>, <other>) = <other>
+        jsonb_typeof(nullif(<key>, <other>)) = 'object' ; nullif(<key> = <other>, true) IS NULL
+        <key> IS DISTINCT FROM <other> ; <key> IS NOT DISTINCT FROM <other> ; <key> NOT IN (<other>, <other>)
+        (<key>, 1) = (<other>, 1) ; (1, <key>) IN (SELECT 1, facts FROM gauge WHERE id = 1)
+        (1, <key>) IN (VALUES (1, <first_facts>)) ; <key> IN (SELECT * FROM (SELECT facts FROM gauge WHERE id = 1) s)
+        id IN (SELECT id FROM (SELECT id, nullif(facts, lag(facts) OVER (ORDER BY id)) x FROM gauge) s WHERE x IS NULL)
+    """,
+    "other": "<document> ; <document> ; '1' ; '1.00' ; <first_facts>",
+    "first_facts": "(SELECT facts FROM gauge WHERE id = 1)",
     "edge": "1e308 ; 7e307 ; 1e-200 ; 5e-324 ; 2 ; 0 ; $edge",
     "function": "sqrt ; ln ; log ; log10 ; exp ; acos ; asin ; acosh ; atanh ; sin ; atan ; abs ; ceil",
     "total": "avg(n) ; sum(n) * <whole> ; count(*) * <whole> ; round(avg(n) + 0.125, 2) ; max(<integer>)",
@@ -199,6 +236,7 @@ PARAMETERS: dict[str, list[Any]] = {
     "fraction": [0.1, 0.5, 0.3, 2.675, -1.5, D("0.5")],
     "odd": [math.nan, math.inf, D("2.50000000000000000001"), D("9007199254740992.5"), D(10) ** 19, 2.5],
     "edge": [1e308, -1e308, 1e-200, 3, "2"],
+    "small": [7, 7.5, D(7), "7"],
     "word": ["a", "B", "é"],
     "day": [MIDNIGHT.date(), MIDNIGHT],
     "key": [str(KEY)],
@@ -230,6 +268,13 @@ def random_statement(seed: int) -> Statement:
     return _from_grammar(chance) if chance.random() < 0.6 else _on_columns(chance)
 
 
+def _outcome(text: str, params: list[Any]) -> Any:
+    """Return a statement's outcome. PostgreSQL draws by its own functions."""
+    if connection.vendor == "postgresql":
+        text = text.replace("rand()", "random()").replace("randomblob(16)", "gen_random_uuid()")
+    return outcome(text, params)
+
+
 def _is_same(theirs: Any, ours: Any) -> bool:
     """Return whether two results are equal, apart from the last digits of PostgreSQL's floats and decimals."""
     if isinstance(theirs, list) and isinstance(ours, list):
@@ -256,7 +301,7 @@ def compared(databases: Databases, seeds: range) -> tuple[Counter[str], list[str
     faults = []
     for seed in seeds:
         text, params = random_statement(seed)
-        theirs, ours = databases.answers(partial(outcome, text, params))
+        theirs, ours = databases.answers(partial(_outcome, text, params))
         counts[verdict := _verdict(theirs, ours)] += 1
         if verdict == "wrong":
             faults.append(f"seed {seed}: {text!r} {params}\n  PostgreSQL: {theirs}\n  here:       {ours}")
