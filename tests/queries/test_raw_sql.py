@@ -108,6 +108,12 @@ CONDITIONS = [
     ("id IN (SELECT id FROM tally WHERE mod(big, 2) = 1 AND weight > '-Infinity')", []),
     ("id IN (SELECT id FROM gauge WHERE weight > %s - 0.1)", [2.3]),
     ("id IN (SELECT s.n FROM (SELECT n, 1 FROM deal GROUP BY n UNION SELECT 2, %s) s)", [1]),
+    ("CASE facts -> 'a' WHEN '1.0' THEN true END", []),
+    ("CASE (facts -> 'a', 1) WHEN (%s, 1) THEN true END", ["2.0"]),
+    ("CASE day = '2026-01-02' WHEN 't' THEN true END", []),
+    ("nullif(facts -> 'a', %s) IS NULL", ["1.0"]),
+    ("jsonb_typeof(nullif(facts -> 'a', '1.0')) = 'number'", []),
+    ("nullif(day = '2026-01-02', 't') IS NULL", []),
     ("id IN (SELECT id FROM deal JOIN gauge USING (id))", []),
     ("id IN (SELECT id FROM deal NATURAL JOIN (SELECT code, sold, price FROM deal WHERE n = 4) s)", []),
     ("id IN (SELECT id FROM deal JOIN (SELECT %s AS sold) s USING (sold))", [MIDNIGHT.date()]),
@@ -186,6 +192,8 @@ def test_a_condition_finds_postgresqls_rows_in_each_kind_of_raw_sql(
             [],
         ),
         ("id IN (SELECT count(*) FROM (SELECT DISTINCT * FROM (SELECT facts FROM gauge) g) s)", []),
+        ("facts IN (SELECT * FROM (SELECT facts FROM gauge) g)", []),
+        ("EXISTS (SELECT nullif(facts, lag(facts) OVER (ORDER BY id)) FROM gauge)", []),
         ("id IN (SELECT b.id FROM tally a, deal b JOIN tally c USING (n))", []),
         ("id IN (SELECT id FROM deal NATURAL JOIN (SELECT CAST(n AS integer) FROM tally) s)", []),
     ],
@@ -337,6 +345,20 @@ def test_equal_json_values_are_one_and_the_column_keeps_its_name(databases: Data
             return len(cursor.fetchall()), "facts" in [each[0] for each in cursor.description]
 
     assert databases.same(ask).value[1]
+
+
+def test_nullif_keeps_the_floats_of_json(databases: Databases) -> None:
+    found = databases.same(lambda: json.loads(sql("SELECT nullif(facts, '1') FROM gauge WHERE id = 1")[0][0]))
+    assert found.text == "{'a': 1.0}"
+
+
+def test_a_view_compares_json_by_value(databases: Databases) -> None:
+    def ask() -> Any:
+        with rolled_back():
+            sql("CREATE VIEW own AS SELECT id FROM gauge WHERE facts -> 'a' = '1'")
+            return sql("SELECT id FROM own ORDER BY id")
+
+    assert databases.same(ask).value == [[1], [2]]
 
 
 def test_distinct_json_keeps_its_floats(databases: Databases) -> None:

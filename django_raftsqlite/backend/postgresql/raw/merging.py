@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from .outline import COMPOUNDS, Node, at, descendants, is_star, selected
+from .functions import STATISTICS
+from .outline import COMPOUNDS, Node, at, descendants, is_query, is_star, selected
 from .scopes import Operand, Scope, kind_of
 
 _BY_VALUE: Final = " COLLATE pg1_json"
 """Makes 1 equal to 1.0, and leaves a result's text as it is."""
+_AGGREGATES: Final = STATISTICS | {"count", "max", "min", "string_agg", "sum"}
 
 
 def merged_json(nodes: list[Node], scope: Scope) -> Iterator[tuple[Node, bool]]:
@@ -64,6 +66,13 @@ def equality_key(node: Node, scope: Scope) -> str:
 def by_value(node: Node, scope: Scope) -> str:
     """Return the template that gives an operand's JSON with the collation, which needs the ORM's order of keys."""
     return ("pg1_json({})" if is_loose_json(node, scope) else "({})") + _BY_VALUE
+
+
+def needs_its_query(node: Node) -> bool:
+    """Return whether an operand has an aggregate or a window, which would see other rows within a subquery."""
+    if node.kind == "call" and (len(node.parts) > 1 or node.text in _AGGREGATES):
+        return True
+    return not is_query(node) and any(map(needs_its_query, node.parts))
 
 
 def _has_key_of_json(row: list[Operand], select: Node, scope: Scope) -> bool:

@@ -19,7 +19,7 @@ from ..tried_packages import TREE_SEPARATOR
 from . import functions, numbers
 from .functions import DATE, FLOAT, FRACTION, INTEGER, WHOLE
 from .joins import joins
-from .merging import by_value, end_for_groups, equality_key, is_json, is_loose_json, merged_json
+from .merging import by_value, end_for_groups, equality_key, is_json, is_loose_json, merged_json, needs_its_query
 from .numbers import DIVISOR, is_float
 from .outline import COMPOUNDS, NOTHING, Node, at, descendants, is_query, items, outline, span
 from .parameters import Parameter, Peers
@@ -193,9 +193,8 @@ class Review:
             self._typed_call(node, scope.inner[node])
             self._mathematics(node, scope.inner[node])
             self._distinct_argument(node, scope.inner[node])
-        elif node.kind == "case" and at(node.parts, 0).is_operand:
-            tested = [node.parts[0], *(each for before, each in pairwise(node.parts) if before.word == "when")]
-            self._compare_values([(each, scope.inner[node]) for each in tested])
+        elif node.kind == "case" and at(node.parts, 0).word != "when":
+            self._simple_case(node, scope.inner[node])
         elif node.kind == "signed":
             self._refuse(node, scope, _NO_ARITHMETIC - {"numeric"}, "a sign")
         elif is_query(node) and (ending := fence(node, scope)):
@@ -345,7 +344,7 @@ class Review:
         """Give the calls PostgreSQL's results whose first argument is of one known kind."""
         first, *others = scope.arguments(call) or [(NOTHING, scope)]
         if call.text == "nullif":
-            self._compare_values([first, *others])
+            self._nullif(call, scope)
         elif call.text == "date" and not others:
             self._date(*first)
         elif call.text == "date_part" and first[0].text.lower() == "epoch" and self._zone not in {None, "UTC"}:
@@ -475,6 +474,24 @@ class Review:
         if nodes[place].word in _ORDERS:
             self._compare_in_order(operands, scope)
 
+    def _simple_case(self, case: Node, scope: Scope) -> None:
+        """Review the comparisons of `CASE x WHEN y`."""
+        for column in _by_column(scope.tested(case), scope, is_list=False):
+            self._compare_values(column)
+            self._compare_json(column)
+
+    def _nullif(self, call: Node, scope: Scope) -> None:
+        """Review the comparison of nullif(), whose result must keep the text of its JSON."""
+        arguments = [each for row in scope.rows(call.parts[0]) for each in row]
+        self._compare_values(arguments)
+        if not self._has_several_texts(arguments, arguments):
+            return
+        if needs_its_query(call):
+            raise refused(self._sql, "nullif() of JSON with an aggregate or a window, whose texts SQLite compares")
+        for each, inner in arguments:
+            self._surround(each, by_value(each, inner))
+        self._surround(call, "(SELECT {})")  # or else the collation would pass on to each comparison around it
+
     def _joins(self, nodes: list[Node], scope: Scope) -> None:
         """Review the comparisons of USING and NATURAL, whose operands no edit can reach."""
         for join in joins(nodes, scope):
@@ -530,14 +547,20 @@ class Review:
             self.peers.append(peers)
 
     def _compare_json(self, operands: list[Operand]) -> None:
-        """Compare JSON by its value, for which 1.0 is 1. A constant without a digit has only one text."""
-        if not any("json" in scope.kinds(each) for each, scope in operands) or self._defines:
-            return
+        """Compare JSON by its value, for which 1.0 is 1."""
         members = [found for each, scope in operands for found in _members(each, scope) if found[0].is_operand]
-        has_one_text = all(each.kind == "string" and not re.search(r"\d", each.text) for each, _ in members[1:])
-        if len(members) > 1 and (is_loose_json(*members[0]) or not has_one_text):
-            for each, scope in members:
-                self._surround(each, equality_key(each, scope))
+        for each, scope in members if self._has_several_texts(operands, members) else ():
+            if each.is_implied:
+                raise refused(self._sql, "a comparison with a * that has JSON, whose texts SQLite compares")
+            self._surround(each, equality_key(each, scope))
+
+    def _has_several_texts(self, operands: list[Operand], members: list[Operand]) -> bool:
+        """Return whether operands are JSON whose equal ``members`` can differ. A constant without a digit cannot."""
+        if not (self._is_query and any("json" in scope.kinds(each) for each, scope in operands)):
+            return False
+        values = [(each, scope) for each, scope in members if each.is_operand]
+        has_one_text = all(each.kind == "string" and not re.search(r"\d", each.text) for each, _ in values[1:])
+        return len(values) > 1 and (is_loose_json(*values[0]) or not has_one_text)
 
     def _merge_json(self, nodes: list[Node], scope: Scope) -> None:
         """Let DISTINCT and the compounds take equal JSON values for one."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from itertools import pairwise
+from itertools import pairwise, takewhile
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from django.db import models
@@ -189,6 +189,16 @@ class Scope:
         if len(item) > 1:
             return Node("group", "", item[0].start, item[-1].end, item)
         return at(item, 0)
+
+    def tested(self, case: Node) -> list[Node]:
+        """Return the operands that the `CASE x WHEN y` compares which this scope is for."""
+        found: list[list[Node]] = [[]]
+        for node in case.parts:
+            if node.word == "when":
+                found.append([])
+            else:
+                found[-1].append(node)
+        return [self._value(list(takewhile(lambda node: node.word != "then", each))) for each in found]
 
     def rows(self, node: Node) -> list[list[Operand]]:
         """Return the rows of a subquery, the one row of a list in parentheses, or a row of any other operand."""
