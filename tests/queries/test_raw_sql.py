@@ -310,6 +310,23 @@ def test_a_subquerys_random_column_has_one_value_in_a_row(databases: Databases, 
     assert set(databases.same(lambda: [first == second for first, second in sql(text)]).value) == {True}
 
 
+@pytest.mark.parametrize("draw", ["random()", "rand() * 2", "randomblob(16)", "random() % 1000000000"])
+@pytest.mark.parametrize(
+    "rows",
+    [
+        "SELECT {} AS r FROM deal",
+        "SELECT column1 AS r FROM (VALUES ({})) v",
+        "SELECT {0} AS r FROM deal UNION ALL VALUES ({0})",
+        "SELECT {} AS r FROM deal ORDER BY n LIMIT 3",
+    ],
+)
+def test_each_random_column_of_a_cte_or_a_view_is_drawn_once(databases: Databases, rows: str, draw: str) -> None:
+    with as_default(databases.here), rolled_back():
+        assert sql(f"WITH s AS ({rows.format(draw)}) SELECT count(*) FROM s WHERE r <> r") == [(0,)]
+        sql(f"CREATE VIEW own AS {rows.format(draw)};")
+        assert sql("SELECT count(*) FROM own WHERE r <> r") == [(0,)]
+
+
 @pytest.mark.parametrize("value", ["abs(random()) % 1000000 + 1", "(random()) & 1048575", "printf('%d', random())"])
 def test_random_stays_an_integer_where_postgresql_rejects_a_float(databases: Databases, value: str) -> None:
     theirs, ours = databases.answers(lambda: {str(each) for (each,) in sql(f"SELECT {value} FROM deal")})

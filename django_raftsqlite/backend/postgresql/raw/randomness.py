@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import dropwhile, takewhile
 from typing import Final
 
 from .outline import Node, at, descendants
@@ -9,6 +10,10 @@ from .scopes import BITWISE, Scope
 
 _INTEGER_OPERATORS: Final = BITWISE | {"%"}
 _SQLITES_PRINTERS: Final = frozenset(("hex", "printf"))
+_SQLITES_RANDOM: Final = "random of SQLite"
+_DRAWING: Final = frozenset(("rand", "random", "randomblob", "uuidv4", "uuidv7", _SQLITES_RANDOM))
+"""The functions that give another value for each call."""
+_FENCE: Final = " LIMIT -1 OFFSET 0"
 
 
 def is_random(node: Node) -> bool:
@@ -29,20 +34,30 @@ def keep_integers(whole: Node) -> None:
 
 def _keep_integer(node: Node) -> None:
     if is_random(node):
-        node.text = "random of SQLite"
+        node.text = _SQLITES_RANDOM
     elif len(node.parts) == 1 and (node.kind == "group" or node.text == "abs"):
         _keep_integer(node.parts[0])
 
 
-def fence(query: Node, scope: Scope) -> str:
-    """Return the ending that a subquery needs if it has a random column.
+def fence(nodes: list[Node], scope: Scope) -> list[tuple[int, int, str]]:
+    """Return the texts to insert into the nodes of a subquery or a view if it has a random column.
 
     SQLite merges a subquery without OFFSET into the query around it, and then draws anew for each use of the column.
     """
-    columns = (column for row in scope.rows(query) for column, _ in row)
-    if not any(is_random(each) for column in columns for each in descendants(column)):
-        return ""
-    words = [each.word for each in query.parts]
+    columns = (column for row in scope.results(nodes) for column, _ in row)
+    if not any(each.kind == "call" and each.text in _DRAWING for column in columns for each in descendants(column)):
+        return []
+    words = [each.word for each in nodes]
+    start = nodes[0].start
+    end = nodes[-1].end
     if "limit" in words:
-        return "" if {"offset", ","}.intersection(words[words.index("limit") :]) else " OFFSET 0"
-    return "" if "values" in words else " LIMIT -1 OFFSET 0"  # VALUES takes no LIMIT, and is not merged
+        return [] if {"offset", ","}.intersection(words[words.index("limit") :]) else [(end, end, " OFFSET 0")]
+    if [each for each in words if each in {"select", "values"}][-1] == "values":  # it takes no LIMIT
+        return [(start, start, "SELECT * FROM ("), (end, end, f"){_FENCE}")]
+    return [(end, end, _FENCE)]
+
+
+def query_of_view(nodes: list[Node]) -> list[Node]:
+    """Return the nodes after the AS of a CREATE VIEW."""
+    statement = list(takewhile(lambda node: node.word != ";", nodes))
+    return list(dropwhile(lambda node: node.word != "as", statement))[1:]

@@ -23,7 +23,7 @@ from .merging import by_value, end_for_groups, equality_key, is_json, is_loose_j
 from .numbers import DIVISOR, is_float
 from .outline import COMPOUNDS, NOTHING, Node, at, descendants, is_query, items, outline, span
 from .parameters import Parameter, Peers
-from .randomness import fence, is_random, keep_integers
+from .randomness import fence, is_random, keep_integers, query_of_view
 from .reading import check_reading
 from .scopes import BITWISE, Columns, Operand, Scope, Tables, cast_target, has_outer_join, kind_of
 from .values import NO_USE, Use, stored_by
@@ -144,6 +144,8 @@ class Review:
         self._blobs = {each for each in descendants(whole) if each.kind == "blob" and not self._defines}
         scope = Scope(whole, tables, None, given)
         self._visit(whole, scope)
+        if self._defines and self._is_query:
+            self._endings += fence(query_of_view(whole.parts), scope)
         if use.field is not None and len(whole.parts) == 1:
             self._within_query(whole.parts[0], scope, use)
         self._finish()
@@ -197,8 +199,8 @@ class Review:
             self._simple_case(node, scope.inner[node])
         elif node.kind == "signed":
             self._refuse(node, scope, _NO_ARITHMETIC - {"numeric"}, "a sign")
-        elif is_query(node) and (ending := fence(node, scope)):
-            self.edits.append((node.end - 1, node.end, f"{ending})"))
+        elif is_query(node):
+            self._endings += fence(node.parts, scope.inner[node])
 
     def _is_compiled(self, node: Node) -> bool:
         """Return whether an operand comes from a queryset whose SQL the text includes. The ORM has made it exact."""
