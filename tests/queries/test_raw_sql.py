@@ -98,6 +98,7 @@ CONDITIONS = [
     ("round(n) >= %s AND mod(n, 2) = '0'", ["4"]),
     ("substr(code, %s) = 'zoe'", [-2]),
     ("substr(code, 1, %s) = 'zo'", ["2"]),
+    ("floor(7) / 2.0 > n AND floor(%s) / 2 = 3.5", [7.5]),
     ("round(2.675, 2) = 2.68 AND round(n * 0.5) = 2", []),
     ("round(CAST(n AS float) / 8) = 0 AND CAST(n * 0.5 AS integer) = 2", []),
     ("(n & 1) = '1' OR 1 << n = %s", [2]),
@@ -164,6 +165,10 @@ def test_a_condition_finds_postgresqls_rows_in_each_kind_of_raw_sql(
         ("id IN (SELECT price / 4 FROM shown)", []),
         ("coalesce(n, 1.0) / 3 > 1", []),
         ("trunc(n) / 8 > 0", []),
+        ("floor(7) / 2 > n", []),
+        ("(ceil(%s) + 2) / 2 > n", [7]),
+        ("sign(%s) / 2 > 0", [7.5]),
+        ("id IN (SELECT x / 2 FROM (SELECT trunc(3 + 4) AS x) s)", []),
         ("n * (0.1) = 0.3", []),
         ("code || (n > 3) = 'adamtrue'", []),
         ("format('%%s', price) = '10.00'", []),
@@ -418,6 +423,24 @@ def test_rounding_an_integer_that_no_float_holds_is_an_error(databases: Database
 @pytest.mark.parametrize("value", ["floor(big - 2)", "floor(big / 10)", "floor(sum(big) OVER ())"])
 def test_rounding_a_smaller_integer_or_a_sum_is_exact(databases: Databases, value: str) -> None:
     assert databases.same(lambda: int(sql(f"SELECT {value} FROM tally WHERE id = 1")[0][0])).error is None
+
+
+@pytest.mark.parametrize(
+    "weight", [0.49999999999999994, 0.5, 1.5, -2.5, 2**51 + 0.5, 2**52 - 0.5, 2.0**52 + 1, 1e20, -1.7e308, math.inf]
+)
+def test_a_float_of_any_size_is_rounded_half_to_even(databases: Databases, weight: float) -> None:
+    def ask() -> Any:
+        with rolled_back():
+            Gauge.objects.filter(id=1).update(weight=weight)
+            return sql("SELECT round(weight) FROM gauge WHERE id = 1")[0][0].hex()
+
+    assert databases.same(ask).value == round(weight, 0).hex()
+
+
+@pytest.mark.parametrize("function", ["round", "floor", "ceil", "trunc"])
+def test_a_rounded_float_that_no_integer_holds_cannot_be_cast(databases: Databases, function: str) -> None:
+    text = f"SELECT CAST({function}(weight * 1e20) AS bigint) FROM gauge"
+    assert databases.same(lambda: sql(text)).text == "raises DataError"
 
 
 def test_a_jsonb_column_without_a_model_is_compared_by_value(databases: Databases) -> None:

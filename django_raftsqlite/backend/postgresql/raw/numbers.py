@@ -12,7 +12,7 @@ from ...functions.decimals import STORED_DIGITS
 from ..expressions.types import column_field, type_of_field
 from .functions import AVERAGE, FRACTION, ROUNDING, WHOLE
 from .outline import Node, items, span
-from .scopes import Scope, kind_of
+from .scopes import Operand, Scope, kind_of
 
 DIVISOR: Final = "nullif(ifnull(nullif(ifnull({}, ''), 0), pg1_float(1, '/', 0)), '')"
 """A divisor that raises DataError if it is zero. It stands only once, since it may have parameters."""
@@ -46,6 +46,11 @@ ROUNDED_RESULT: Final = within(
     "pg1_parse('float', 'over 53 bits, which SQLite rounds in another way. Allow it with /* sqlite */')",
 )
 """A result of floor() that raises DataError if a float may not hold it. PostgreSQL's is a float for an integer."""
+HALF_TO_EVEN: Final = "pg1_float({} * 5e-324, '/', 5e-324)"
+"""Rounds a float of any size as PostgreSQL does, and has it only once.
+
+Each float is a multiple of 5e-324, so the product rounds to the nearest one, and a half to the even one.
+"""
 
 
 def may_exceed_floats(node: Node, scope: Scope) -> bool:
@@ -166,9 +171,9 @@ def is_float(field: Any) -> bool:
 
 def rounding(node: Node, scope: Scope) -> str:
     """Return the template that makes an integer's value of an operand as PostgreSQL does. SQLite would cut it."""
-    if "float" not in scope.kinds(node) or is_rounded(node):
-        return "{}"
-    return "pg1_integer({}, 64)" if any(map(is_float, scope.fields(node))) else "round({})"
+    if any(map(is_float, scope.fields(node))):
+        return "pg1_integer({}, 64)"
+    return "round({})" if "float" in scope.kinds(node) and not is_rounded(node) else "{}"
 
 
 def is_rounded(node: Node) -> bool:
@@ -203,6 +208,28 @@ def is_long(number: Decimal) -> bool:
 
 def _is_integer(number: Decimal) -> bool:
     return -_OVERFLOW <= number < _OVERFLOW and number == int(number)
+
+
+def untyped_roundings(node: Node, scope: Scope, seen: frozenset[Node] = frozenset()) -> Iterator[Operand]:
+    """Yield the calls such as floor(7) that give an operand its type, if no column or fraction gives them theirs."""
+    if node.kind == "call" and node.text in ROUNDING:
+        if not scope.fields(node):
+            yield node, scope
+    elif node not in seen:
+        for each, inner in scope.meanings(node).operands if node.kind == "name" else scope.passed_on(node):
+            yield from untyped_roundings(each, inner, seen | {node})
+
+
+def constants_of(node: Node, scope: Scope, seen: frozenset[Node] = frozenset()) -> list[Node]:
+    """Return the constants and parameters from which an operand is computed, or none if it needs anything else."""
+    if node.kind in {"number", "string", "parameter"}:
+        return [node]
+    if node.kind == "call" and node.text in ROUNDING:
+        operands = scope.inner[node].arguments(node)
+    else:
+        operands = scope.meanings(node).operands if node.kind == "name" else scope.passed_on(node)
+    found = [constants_of(each, inner, seen | {node}) for each, inner in operands if each not in seen]
+    return [each for some in found for each in some] if all(found) else []
 
 
 def drops_rest(chain: Node, scope: Scope) -> bool:

@@ -86,6 +86,7 @@ _BEFORE_NAMES: Final = frozenset(
 _CONSTANT: Final = frozenset(("parameter", "string", "number"))
 _DATE_BESIDE_DATETIME: Final = "a comparison of a date with a datetime, which are texts here"
 _RANDOM: Final = "a computation with random(), which may mean SQLite's 64-bit integer. For a fraction, write rand()"
+_DROPPED_REST: Final = "a division whose rest SQLite drops, as of floor() or a sum of big integers"
 _FRAMES: Final = frozenset(("rows", "range", "groups"))
 _PART_OF_NAME: Final = re.compile(r'"(?:[^"]|"")*"|`[^`]*`|\[[^]]*]|[^.\s]+')
 _OURS: Final = re.compile(r"(?i)\b(?:pg\d_\w+|django_\w+|julianday|strftime|iif)\(")
@@ -250,8 +251,8 @@ class Review:
         operators = {each.word for each in chain.parts[1::2]}
         if "||" in operators and operators - {"||", "->", "->>"}:
             raise refused(self._sql, "|| beside arithmetic without parentheses, where SQLite joins the texts first")
-        if "/" in operators and numbers.drops_rest(chain, scope):
-            raise refused(self._sql, "a division whose rest SQLite drops, as of floor() or a sum of big integers")
+        if "/" in operators:
+            self._division(chain, scope)
         if "*" in operators and scope.kinds(chain) >= {"duration", "float"}:
             raise refused(self._sql, "a fraction of a duration, which SQLite does not round to microseconds")
         self._chains.append((chain, scope))
@@ -266,6 +267,16 @@ class Review:
         if operators & {"+", "-", "*"} and not (is_stored or steps):
             for parameter in self._parameters_among(scope.terms(chain)):
                 parameter.is_unchecked = True
+
+    def _division(self, chain: Node, scope: Scope) -> None:
+        """Refuse a division of integers that are floats or decimals on PostgreSQL."""
+        if numbers.drops_rest(chain, scope):
+            raise refused(self._sql, _DROPPED_REST)
+        for call, inner in () if "float" in scope.kinds(chain) else numbers.untyped_roundings(chain, scope):
+            constants = numbers.constants_of(call, inner)
+            if call.text == "sign" or (constants and not self._parameters_among(constants)):
+                raise refused(self._sql, _DROPPED_REST)
+            self._refuse_classes(constants, int, str, Decimal)
 
     def _float_steps(self, chain: Node, scope: Scope) -> None:
         """Compute floats by the ORM's function, which raises DataError for an overflow, an underflow and NaN."""
@@ -374,7 +385,10 @@ class Review:
             self._round(call, *scope.arguments(call)[0], has_places=len(arguments) > 1)
         elif call.text == "mod" and len(arguments) == 2:
             self._remainder(call, scope)
-        elif call.text in functions.ROUNDING - {"sign"}:
+        elif call.text == "sign":
+            for each, inner in scope.arguments(call):
+                self._use(each, inner, Use(INTEGER))
+        elif call.text in functions.ROUNDING:
             if any(numbers.may_exceed_floats(*each) for each in scope.arguments(call)):
                 self._surround(call, numbers.ROUNDED_RESULT)
         elif call.text in functions.OF_FLOATS:
@@ -388,7 +402,7 @@ class Review:
         is_of_float = any(map(is_float, scope.fields(number)))
         if is_of_float and not has_places:  # PostgreSQL rounds a half to the even number
             self._rename(call, "")
-            self._surround(call, "CAST(pg1_integer({}, 64) AS REAL)")
+            self._surround(call, numbers.HALF_TO_EVEN)
         elif has_places and not is_of_float:  # SQLite would round the float that is just below 2.675
             self._rename(call, "pg1_decimal_round")
             self._surround(call, "pg1_float({})")
