@@ -121,6 +121,16 @@ def test_blobs_come_and_go_as_lists_and_as_text(client: Client) -> None:
     assert result["values"] == [[[1, 255]], [[1, 255]]]
 
 
+def test_a_blob_is_base64_unless_its_column_has_text_or_no_type(client: Client) -> None:
+    client.execute(
+        "CREATE TABLE t(t TEXT, j JSON, u, b BLOB, i INTEGER, r REAL, d DATETIME)",
+        "INSERT INTO t VALUES(" + ", ".join(["x'42'"] * 7) + ")",
+    )
+    for query, encoded in (("", "Qg=="), ("?blob_array", [66])):
+        (result,) = client.post(f"/db/query{query}", "SELECT * FROM t").results
+        assert result["values"] == [["B"] * 3 + [encoded] * 4]
+
+
 def test_a_blob_that_cannot_be_sent_as_text_keeps_its_bytes(client: Client) -> None:
     client.execute("CREATE TABLE t(b BLOB, t TEXT)", "INSERT INTO t VALUES(x'61FF', x'C3')")
     (result,) = client.post("/db/query", "SELECT substr(b, 1, 1), max(b), t FROM t").results
