@@ -182,7 +182,7 @@ GRAMMAR = {
         <key> IS DISTINCT FROM <other> ; <key> IS NOT DISTINCT FROM <other> ; <key> NOT IN (<other>, <other>)
         (<key>, 1) = (<other>, 1) ; (1, <key>) IN (SELECT 1, facts FROM gauge WHERE id = 1)
         (1, <key>) IN (VALUES (1, <first_facts>)) ; <key> IN (SELECT * FROM (SELECT facts FROM gauge WHERE id = 1) s)
-        id IN (SELECT id FROM (SELECT id, nullif(facts, lag(facts) OVER (ORDER BY id)) x FROM gauge) s WHERE x IS NULL)
+        (id, true) IN (SELECT id, nullif(facts, lag(facts) OVER (ORDER BY id)) IS NULL FROM gauge)
     """,
     "other": "<document> ; <document> ; '1' ; '1.00' ; <first_facts>",
     "first_facts": "(SELECT facts FROM gauge WHERE id = 1)",

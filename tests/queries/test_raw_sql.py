@@ -110,7 +110,7 @@ CONDITIONS = [
     ("id IN (SELECT id FROM gauge WHERE weight > %s - 0.1)", [2.3]),
     ("id IN (SELECT s.n FROM (SELECT n, 1 FROM deal GROUP BY n UNION SELECT 2, %s) s)", [1]),
     ("CASE facts -> 'a' WHEN '1.0' THEN true END", []),
-    ("CASE (facts -> 'a', 1) WHEN (%s, 1) THEN true END", ["2.0"]),
+    ("CASE (facts -> 'a', 1) WHEN ((SELECT facts -> 'a' FROM gauge WHERE id = 1), 1) THEN true END", []),
     ("CASE day = '2026-01-02' WHEN 't' THEN true END", []),
     ("nullif(facts -> 'a', %s) IS NULL", ["1.0"]),
     ("jsonb_typeof(nullif(facts -> 'a', '1.0')) = 'number'", []),
@@ -315,7 +315,7 @@ def test_a_subquerys_random_column_has_one_value_in_a_row(databases: Databases, 
     assert set(databases.same(lambda: [first == second for first, second in sql(text)]).value) == {True}
 
 
-@pytest.mark.parametrize("draw", ["random()", "rand() * 2", "randomblob(16)", "random() % 1000000000"])
+@pytest.mark.parametrize("draw", ["abs(random())", "rand() * 2", "randomblob(16)", "random() % 1000000000"])
 @pytest.mark.parametrize(
     "rows",
     [

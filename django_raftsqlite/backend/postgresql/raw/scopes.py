@@ -242,6 +242,8 @@ class Scope:
     def passed_on(self, node: Node) -> list[tuple[Node, Scope]]:
         """Return the operands within one that give it their type, each with its scope."""
         inner = self.inner.get(node, self)
+        if node.kind == "call" and node.text in {"coalesce", "nullif"} and (conditions := inner._conditions(node)):
+            return conditions
         if node.kind == "call":
             arguments = inner.arguments(node)
             return arguments if node.text in functions.PASSING_ON else arguments[: node.text in functions.OF_FIRST]
@@ -252,6 +254,12 @@ class Scope:
         if is_query(node):
             return [operand for row in self.rows(node) for operand in row[:1]]
         return [(each[0], inner) for each in items(node.parts) if len(each) == 1]
+
+    def _conditions(self, call: Node) -> list[Operand]:
+        """Return the whole arguments of the call that this scope is for, if one of them is a condition."""
+        group = call.parts[0]
+        has_condition = not is_query(group) and any(each.word in _CONDITIONS for each in group.parts)
+        return self.rows(group)[0] if has_condition else []
 
     def arguments(self, call: Node) -> list[tuple[Node, Scope]]:
         """Return the first operand of each argument of the call that this scope is for."""
