@@ -67,9 +67,7 @@ def without_locks(sql: str) -> str:
 
 def waits_for_found_rows(sql: str) -> bool:
     """Return whether a statement first finds rows, and may then have to wait for them."""
-    if sql.startswith(("UPDATE", "DELETE")):
-        return not sql.endswith(" NOWAIT)")  # its subquery locks the rows, or fails
-    return bool(_WAITING_SELECT.match(sql))
+    return sql.startswith(("UPDATE", "DELETE")) or bool(_WAITING_SELECT.match(sql))
 
 
 def fills_a_limit(sql: str) -> bool:
