@@ -220,7 +220,7 @@ class Postgresql(Database):
         return bool(found)
 
     def _line_up_again(self, waits: Mapping[str, list[str]], left: Sequence[str], sent_back: set[str]) -> bool:
-        """Put the woken statements behind an earlier waiter for a table, which another has passed. Others need not."""
+        """Put the woken statements behind an earlier waiter for a table, although another has passed that."""
         passed = (
             place for place, name in enumerate(left) if name in sent_back and locks_a_table(self.reports[name].sql)
         )

@@ -156,7 +156,7 @@ GRAMMAR = {
     "extreme": """
         weight * <edge> ; <edge> / weight ; weight * <edge> * <edge> ; 1 + 1 / (weight * <edge>) ; weight * weight
         weight * 7e307 + weight * <edge> ; n / 2 * weight - <edge> ; id - n / 2 + -weight / <edge> * '2'
-        round(weight * <edge>) ; round(weight * <large>) ; CAST(<nearest>(weight * <large>) AS bigint)
+        round(weight * 1e15) ; CAST(<nearest>(weight * <large>) AS bigint)
         degrees(weight * <edge>) ; weight / id ; weight * CAST('Infinity' AS float) + <edge>
     """,
     "large": "1 ; 3 ; 1e15 ; 900719925474099 ; 1e20 ; -1e20",

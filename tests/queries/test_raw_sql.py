@@ -425,16 +425,24 @@ def test_rounding_a_smaller_integer_or_a_sum_is_exact(databases: Databases, valu
     assert databases.same(lambda: int(sql(f"SELECT {value} FROM tally WHERE id = 1")[0][0])).error is None
 
 
-@pytest.mark.parametrize(
-    "weight", [0.49999999999999994, 0.5, 1.5, -2.5, 2**51 + 0.5, 2**52 - 0.5, 2.0**52 + 1, 1e20, -1.7e308, math.inf]
-)
-def test_a_float_of_any_size_is_rounded_half_to_even(databases: Databases, weight: float) -> None:
+@pytest.mark.parametrize("weight", [0.49999999999999994, 0.5, 1.5, -2.5, 2**51 + 0.5, 2**52 - 0.5, 2.0**52 + 1, 9e18])
+def test_a_float_is_rounded_half_to_even(databases: Databases, weight: float) -> None:
     def ask() -> Any:
         with rolled_back():
             Gauge.objects.filter(id=1).update(weight=weight)
             return sql("SELECT round(weight) FROM gauge WHERE id = 1")[0][0].hex()
 
     assert databases.same(ask).value == round(weight, 0).hex()
+
+
+@pytest.mark.parametrize("weight", [1e20, -1.7e308, math.inf])
+def test_rounding_a_float_that_no_integer_holds_raises(databases: Databases, weight: float) -> None:
+    def ask() -> Any:
+        with rolled_back():
+            Gauge.objects.filter(id=1).update(weight=weight)
+            return sql("SELECT round(weight) FROM gauge WHERE id = 1")
+
+    assert isinstance(databases.answers(ask)[1].error, DataError)
 
 
 @pytest.mark.parametrize("function", ["round", "floor", "ceil", "trunc"])

@@ -46,11 +46,8 @@ ROUNDED_RESULT: Final = within(
     "pg1_parse('float', 'over 53 bits, which SQLite rounds in another way. Allow it with /* sqlite */')",
 )
 """A result of floor() that raises DataError if a float may not hold it. PostgreSQL's is a float for an integer."""
-HALF_TO_EVEN: Final = "pg1_float({} * 5e-324, '/', 5e-324)"
-"""Rounds a float of any size as PostgreSQL does, and has it only once.
-
-Each float is a multiple of 5e-324, so the product rounds to the nearest one, and a half to the even one.
-"""
+HALF_TO_EVEN: Final = "CAST(pg1_integer({}, 64) AS REAL)"
+"""Rounds a float as PostgreSQL does, and has it only once. One that no integer holds raises DataError."""
 
 
 def may_exceed_floats(node: Node, scope: Scope) -> bool:

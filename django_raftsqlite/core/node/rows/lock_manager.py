@@ -164,9 +164,7 @@ class LockManager:
     def _lock_in_order(self, holder: Holder, call: LockCall) -> None:
         for lock in islice(call.locks, holder.position, None):
             if self._first_obstacle(holder, [lock]) and not self.queues.has_outwaited(holder, lock):
-                probes_row = (
-                    lock.mode == PROBE and lock.key != WHOLE
-                )  # whose last writer may have ended the collision
+                probes_row = lock.mode == PROBE and lock.key != WHOLE  # its last writer may have ended the collision
                 had = call.locks[: holder.position + probes_row]
                 written = map(self.table.floor if holder.has_waited else self.table.last_write, had)
                 if 0 < call.applied < max(written, default=0):
