@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from django.db import transaction
 
 from django_raftsqlite.backend.postgresql import choosing
+from django_raftsqlite.backend.postgresql.inverted import maintenance
 from tests.support import setups
 from tests.support.seeds import choose_seed
 
@@ -93,7 +95,8 @@ def test_the_comparison_notices_a_spoiled_plan(
 @pytest.mark.usefixtures("_one_trial")
 def test_rows_that_are_not_committed_yet_spoil_no_plan(runner: CostRunner) -> None:
     runner.load(WITHOUT_STATISTICS // SEEDS_PER_SHOP)
-    with as_default(runner.databases.here):
+    # The delete would wake the thread that maintains the inverted indexes, and the meter counts all threads' work.
+    with as_default(runner.databases.here), patch.object(maintenance, "wake"):
         rows = list(Purchase.objects.all())
         Purchase.objects.all()._raw_delete("default")
         with transaction.atomic():
