@@ -166,7 +166,7 @@ class LockManager:
             if self._first_obstacle(holder, [lock]) and not self.queues.has_outwaited(holder, lock):
                 probes_row = lock.mode == PROBE and lock.key != WHOLE  # its last writer may have ended the collision
                 had = call.locks[: holder.position + probes_row]
-                written = map(self.table.floor if holder.has_waited else self.table.last_write, had)
+                written = map(self.table.floor if holder.has_waited or probes_row else self.table.last_write, had)
                 if 0 < call.applied < max(written, default=0):
                     self._grant(holder, had, locks=had)  # the statement may no longer need the others
                 else:

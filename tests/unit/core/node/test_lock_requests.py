@@ -3,6 +3,7 @@
 import pytest
 
 from django_raftsqlite.core.node.messages.locks import Access, Action, Ids, LockCall, Owner, Reply
+from django_raftsqlite.core.node.rows import lock_table
 from django_raftsqlite.core.node.rows.lock_manager import LockManager
 from django_raftsqlite.core.sqlite.entry import RowLock
 from django_raftsqlite.core.sqlite.lock_modes import CHANGED, LOCKED, PROBE
@@ -59,8 +60,12 @@ def test_a_report_loses_against_a_transaction_that_has_gone_on_with_the_row(end)
     assert report(manager, "second", 15) is Reply.LOST
 
 
+@pytest.mark.parametrize("remembered", [lock_table.REMEMBERED_KEYS, 0], ids=["remembered", "forgotten"])
 @pytest.mark.parametrize(("applied", "reply"), [(10, Reply.GRANTED), (11, Reply.WAITING)])
-def test_a_collision_waits_for_a_rows_next_writer_only_if_it_has_seen_the_last_ones_change(applied, reply):
+def test_a_collision_waits_for_a_rows_next_writer_only_if_it_has_seen_the_last_ones_change(
+    monkeypatch, remembered, applied, reply
+):
+    monkeypatch.setattr(lock_table, "REMEMBERED_KEYS", remembered)
     manager = LockManager(1, 10, 0)
     manager.set_lease(None, is_open=True)
     written = ROW._replace(mode=LOCKED | CHANGED)
