@@ -35,8 +35,8 @@ _CLAUSES = re.compile(
     r"(?P<where>(?: WHERE (?P<condition>.*?))?)(?P<order>(?: ORDER BY .*?)?)(?: LIMIT (?P<limit>\d+))?(?: FOR .*)?"
 )
 _LOCKING = re.compile(r" FOR (NO KEY )?UPDATE[A-Z ]*")
-_WAITING_SELECT = re.compile("SELECT .* FOR (NO KEY )?UPDATE(?!.*(NOWAIT|SKIP LOCKED))")
-_SLICED_SUBQUERY = re.compile(r"= (\(SELECT .*) LIMIT \d+\)")
+_NEVER_WAITING = re.compile(r" FOR (NO KEY )?UPDATE.* (NOWAIT|SKIP LOCKED)")
+_LOCKING_SUBQUERY = re.compile(r"(UPDATE .*? = \()(SELECT .* FOR (?:NO KEY )?UPDATE)(\))")
 
 
 class Imitation(Enum):
@@ -67,7 +67,8 @@ def without_locks(sql: str) -> str:
 
 def waits_for_found_rows(sql: str) -> bool:
     """Return whether a statement first finds rows, and may then have to wait for them."""
-    return sql.startswith(("UPDATE", "DELETE")) or bool(_WAITING_SELECT.match(sql))
+    locks = sql.startswith(("UPDATE", "DELETE")) or (sql.startswith("SELECT") and _LOCKING.search(sql) is not None)
+    return locks and not _NEVER_WAITING.search(sql)
 
 
 def fills_a_limit(sql: str) -> bool:
@@ -97,21 +98,24 @@ def may_be_passed(sql: str, later: str, imitations: Collection[Imitation], *, fi
 
 
 class FoundRows:
-    """The rows of an UPDATE, a DELETE or a locking SELECT. It gets others than its first only to fill a LIMIT."""
+    """The rows of an UPDATE, a DELETE or a locking SELECT. It gets others than its first only to fill a LIMIT.
+
+    If a write has a locking subquery, they are the rows of that subquery, which runs first here.
+    """
 
     def __init__(self, sql: str) -> None:
+        write = _LOCKING_SUBQUERY.fullmatch(sql)
+        opening, sql, closing = write.groups() if write else ("", sql, "")
         clauses = _CLAUSES.fullmatch(_outer_level(sql))
         assert clauses, sql
         table, sources, condition, self._order = (
             sql[slice(*clauses.span(name))] for name in ("table", "sources", "condition", "order")
         )
-        self._before, self._after = sql[: clauses.start("where")], sql[clauses.end("where") :]
+        self._before, self._after = opening + sql[: clauses.start("where")], sql[clauses.end("where") :] + closing
         self._source, self._limit = table or sources, clauses["limit"] and int(clauses["limit"])
-        self._id = f"lower({self._source.split()[0]}.id::text)"  # which also leaves the choice of an index alone
-        self._condition = self._check = condition or "true"
-        self._picks = 0  # whether it is a write whose subquery has a LIMIT
-        if not sql.startswith("SELECT"):
-            self._check, self._picks = _SLICED_SUBQUERY.subn(r"IN \1)", without_locks(self._condition))
+        alias = self._source.split()[1 if write else 0]
+        self._id = f"lower({alias}.id::text)"  # which also leaves the choice of an index alone
+        self._condition = condition or "true"
         self._candidates: list[str] | None = None
         self._rows: list[str] = []
         self._may_be_more = False
@@ -124,9 +128,7 @@ class FoundRows:
             return
         matching = set(self._select(self._among(self._candidates)))
         rows = [each for each in self._candidates if each in matching]
-        if len(rows) < len(self._candidates) and self._picks:
-            rows = self._candidates = self._select(self._condition)
-        elif len(rows) < len(self._candidates) and self._may_be_more:
+        if len(rows) < len(self._candidates) and self._may_be_more:
             rows = self._candidates = list(dict.fromkeys([*rows, *self._select(self._condition)]))
             self._may_be_more = False
         self._rows = rows[: self._limit]
@@ -136,7 +138,7 @@ class FoundRows:
         return f"{self._before} WHERE {self._among(self._rows)}{self._after}"
 
     def _among(self, ids: list[str]) -> str:
-        return f"({self._check}) AND {self._id} = ANY ('{{{','.join(ids)}}}')"
+        return f"({self._condition}) AND {self._id} = ANY ('{{{','.join(ids)}}}')"
 
     def _select(self, condition: str, limit: int | None = None) -> list[str]:
         sql = f"SELECT {self._id} FROM {self._source} WHERE {condition}{self._order} LIMIT {limit or 'ALL'}"
