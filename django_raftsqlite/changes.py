@@ -57,8 +57,8 @@ class Watch(Operation):
     """A migration operation that records all changes of a model's rows from now on, for :func:`follow`.
 
     ``model_name`` is a model of the migration's app, or a label such as ``"auth.User"``. The operation does
-    nothing on other backends, and for an unmanaged model without a table. It raises NotSupportedError until all
-    members run a release that has it.
+    nothing on other backends, and for an unmanaged model without a table. It raises NotSupportedError if the
+    table lacks the model's primary key.
     """
 
     reduces_to_sql = False

@@ -53,7 +53,7 @@ class Unavailable(OperationalError, exceptions.Unavailable):
 
 
 class LeaseTimeout(OperationalError, exceptions.LeaseTimeout):
-    """Another transaction held the write lock until the deadline ("database is locked")."""
+    """Another transaction held the write lock or a row lock until the deadline ("database is locked")."""
 
 
 class TransactionConflict(OperationalError, exceptions.TransactionConflict):

@@ -70,8 +70,8 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
     - If several ``runworker`` processes read a named channel, one of them gets each message. That costs a second
       write. A group's messages do not count towards that channel's capacity, and are dropped when it leaves the
       group.
-    - After a restore, consumers keep their groups, and miss the messages around it. A named channel gets the backup's
-      unexpired messages again.
+    - After a restore, consumers keep their groups, and miss the messages around it. The backup's messages are not
+      restored.
     - Later sends remove expired rows from ``raftsqlite_channels``, but backups keep them. Layers with the same
       database share their groups and named channels.
     """
