@@ -39,7 +39,7 @@ class DatabaseCreation(SQLiteDatabaseCreation):
     """Makes, copies and removes test databases.
 
     A test database needs no cluster whatever the alias's ``OPTIONS`` say: it is a standalone node that opens no
-    port, fsyncs nothing and never takes the write lease from a TestCase (see :data:`.configuration.TEST`). It
+    port, fsyncs nothing and never takes the write lock from a TestCase (see :data:`.configuration.TEST`). It
     lives in a temporary folder; ``TEST["NAME"]`` names another place, and ``--keepdb`` without one keeps it
     beside the database, in ``<NAME>.test/``. Aliases with the same ``NAME`` share one, as they share their node.
     """

@@ -18,7 +18,7 @@ class DatabaseFeatures(SQLiteDatabaseFeatures):
     # May several connections of one process open the test database? (It is a file.)
     test_db_allows_multiple_connections = True
 
-    # Does SELECT ... FOR UPDATE keep other writers out? It locks its rows, or takes the write lease.
+    # Does SELECT ... FOR UPDATE keep other writers out? It locks its rows, or takes the write lock.
     has_select_for_update = True
     has_select_for_update_nowait = True
     has_select_for_update_skip_locked = True

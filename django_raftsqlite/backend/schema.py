@@ -1,4 +1,4 @@
-"""Django's schema editor, extended to avoid table rebuilds and to keep the write lease."""
+"""Django's schema editor, extended to avoid table rebuilds and to keep the write lock."""
 
 from __future__ import annotations
 

@@ -122,7 +122,7 @@ def is_writing(connection: Any) -> bool:
 
 
 def lease_claim(connection: Any) -> bytes | None:
-    """Return the id under which the open transaction holds the write lease, or None if the lease is not held."""
+    """Return the id under which the open transaction holds the write lock, or None if it does not hold it."""
     claim: bytes | None = None if connection.connection is None else connection.connection.claim
     return claim
 

@@ -49,7 +49,7 @@ CANCEL_SECONDS = 0.5
 """The most seconds until a waiter that does not poll notices that its wait was cancelled."""
 
 REQUEST_TIMEOUT_SECONDS = 60.0
-"""Seconds that a lock request may wait for the transaction that holds the write lease, before being sent again."""
+"""Seconds that a lock request may wait for the transaction that holds the write lock, before being sent again."""
 
 RETRY_SECONDS = 0.1
 """Seconds before a failed renewal or release is retried."""
@@ -155,7 +155,7 @@ class Held:
         with contextlib.suppress(ValueError):
             self._node.before_close.remove(self.release)
         if wait and self.lost is None and not _leave(self._node, self.renewal, RELEASE_TIMEOUT_SECONDS, claim):
-            # Another transaction may have the write lease for longer than the caller should wait.
+            # Another transaction may have the write lock for longer than the caller should wait.
             with contextlib.suppress(RuntimeError):  # Without a thread, the lock is free when its lease ends.
                 start_thread(threading.Thread(target=self._release_eventually, name=self._thread.name, daemon=True))
 

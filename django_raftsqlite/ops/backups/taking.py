@@ -151,7 +151,7 @@ class _BackupRun:
                     manifest = replace(manifest, database=None)  # the database may never record this backup
                 with self._noted(manifest):
                     self._store(kept, manifest)
-            if isinstance(problem, LeaseTimeout):  # a long transaction held the lease, and may have ended
+            if isinstance(problem, LeaseTimeout):  # a long transaction held the write lock, and may have ended
                 problem = self._claim(identity)
             if problem is not None:
                 self.progress.say(

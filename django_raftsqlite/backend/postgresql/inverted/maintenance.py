@@ -128,7 +128,7 @@ class Maintenance:
         self._rested = monotonic()
 
     def _yield_to_writers(self) -> None:
-        """Wait while a long transaction has the write lease. If it yielded, it would repeat its work."""
+        """Wait while a long transaction has the write lock. If it yielded, it would repeat its work."""
         self._rest(min(monotonic() - self._rested, BRIEF_SECONDS / 5))
         deadline = monotonic() + COUNT_SECONDS
         while any(

@@ -146,7 +146,7 @@ class LockAnswer(NamedTuple):
     - ``floor`` is the last log entry that may have written the granted rows. It is void outside of ``term``.
     - ``last_index`` is the end of the leader's log.
     - ``others`` counts the locks that other owners have got in this term.
-    - ``is_idle`` means that nobody has any lock. ``unused`` keeps the place of a field that 0.9.0 expects.
+    - ``is_idle`` means that nobody has any lock. ``unused`` keeps the place of a field that protocol 10 has.
     """
 
     reply: Reply
