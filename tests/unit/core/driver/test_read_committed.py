@@ -148,6 +148,12 @@ def test_a_write_of_other_rows_passes(site, held, other):
     holder.commit()
 
 
+@pytest.mark.parametrize(("value", "free"), [("n + 1", [(2,)]), ("n", [])])
+def test_a_write_locks_a_whole_table_without_rowids_only_if_it_leaves_a_row_unchanged(site, value, free):
+    site.begin(f"UPDATE pair SET n = {value} WHERE a = 1")
+    assert site.begin().execute(f"SELECT a FROM pair {FOR_UPDATE_SKIP_LOCKED}").fetchall() == free
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "sql",
