@@ -83,7 +83,7 @@ def run_schedule(
                 client = steps[-1].client
             running = {name: reports[name].sql for name in (*waiting, client)}
             order, preferred = ((each or {}).get(len(steps), ()) for each in (orders, victims))
-            never_waits = database.crowd and re.match("SELECT.*for update (nowait|skip locked)", running[client])
+            never_waits = database.crowd and re.search("SELECT.*for update (nowait|skip locked)", running[client])
             obstacles = max(database.ask(OBSERVERS, "locks_of_waiters", client)) if never_waits else ()
             ended = database.step(client, order if set(order) == set(waiting) else waiting, preferred)
             steps.append(Step(client, ended, running, obstacles, database.had_a_race))
