@@ -129,8 +129,10 @@ class FoundRows:
         matching = set(self._select(self._among(self._candidates)))
         rows = [each for each in self._candidates if each in matching]
         if len(rows) < len(self._candidates) and self._may_be_more:
-            rows = self._candidates = list(dict.fromkeys([*rows, *self._select(self._condition)]))
-            self._may_be_more = False
+            others = [each for each in self._select(self._condition) if each not in matching]
+            if others:  # a statement that finds none here may still search after its next wait
+                rows = self._candidates = [*rows, *others]
+                self._may_be_more = False
         self._rows = rows[: self._limit]
 
     def statement(self) -> str:
