@@ -11,6 +11,7 @@ from decimal import Decimal as D
 from typing import Any
 
 import pytest
+from django.core.management import call_command
 from django.db import DataError, NotSupportedError, connection, models, transaction
 from django.db import migrations as ops
 from django.db.models import Exists, F, OuterRef, Sum
@@ -472,6 +473,36 @@ def test_marked_sql_has_sqlites_meaning_and_a_string_is_no_mark(databases: Datab
         assert ids("/* sqlite */ code LIKE 'secret' AND price / 4 = 2") == [(1,)]
         with pytest.raises(NotSupportedError):
             ids("code <> '/* sqlite */' AND price / 4 = 2")
+
+
+IN_THE_SHELL = """
+from django.db import connection, models
+from tests.queries.deals import Deal
+
+class Matches(models.Func):
+    def as_sql(self, compiler, connection):
+        return compiler.compile(models.expressions.RawSQL("code LIKE 'secret'", []))
+
+class Quarter(models.Func):
+    template = "%(expressions)s / 4"
+
+with connection.cursor() as cursor:
+    cursor.execute("SELECT id FROM deal WHERE code LIKE 'secret' ORDER BY id")
+    print(cursor.fetchall())
+print(sorted(Deal.objects.filter(Matches(output_field=models.BooleanField())).values_list("id", flat=True)))
+print([float(each) for each in Deal.objects.filter(id=1).values_list(Quarter("price"), flat=True)])
+"""
+
+
+def test_code_that_the_shell_runs_is_the_projects_own(databases: Databases, capsys: Any) -> None:
+    def printed(database: Any) -> str:
+        with as_default(database):
+            call_command("shell", command=IN_THE_SHELL, verbosity=0)
+        return capsys.readouterr().out
+
+    theirs, ours = map(printed, databases)
+    assert ours == theirs
+    assert ours.endswith("[2.5]\n")
 
 
 def test_sql_that_was_chosen_for_sqlite_keeps_its_meaning(databases: Databases) -> None:

@@ -11,9 +11,9 @@ from django.db.models.expressions import BaseExpression, Col, Ref, Star
 from django.db.models.lookups import PostgresOperatorLookup
 from django.db.models.sql.compiler import PositionRef
 
+from ..authorship import is_djangos
 from .containers import kind_of
 from .expressions import own_sql, own_text, search
-from .expressions.formulas import is_djangos
 from .expressions.memo import memoized
 from .expressions.sql import refusal
 from .expressions.types import formula_of

@@ -9,6 +9,8 @@ from typing import Any, Final, TypeAlias
 
 from django.db.models.expressions import Func, RawSQL, Subquery
 
+from ..authorship import is_djangos
+
 Sql: TypeAlias = tuple[str, Sequence[Any]]
 """SQL in Django's "format" style, and its parameters."""
 
@@ -79,7 +81,7 @@ def stock_bases(node_class: type) -> tuple[type, ...]:
     found = []
     for base in node_class.__mro__:
         found.append(base)
-        if not base.__module__.startswith("django.") and not _OWN_SQL.isdisjoint(vars(base)):
+        if not is_djangos(base) and not _OWN_SQL.isdisjoint(vars(base)):
             break
     return tuple(found)
 

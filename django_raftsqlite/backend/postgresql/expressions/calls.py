@@ -17,6 +17,7 @@ from ....core.common.unhooked import UnhookedConnection
 from ....core.sqlite import forking
 from ....core.sqlite.determinism.functions import register
 from ....core.sqlite.text import masked
+from ...authorship import is_djangos
 from . import formulas
 
 _INTEGER: Final[Any] = models.IntegerField()
@@ -78,7 +79,7 @@ def text_of(node: Any) -> str:
 
 def likely_text(node: Any) -> str:
     """Return the template of a Func with its own ``as_sql()``, which usually just completes that template."""
-    if not isinstance(node, models.Func) or not formulas.is_djangos(node.as_sqlite):
+    if not isinstance(node, models.Func) or not is_djangos(node.as_sqlite):
         return ""
     parts = {"function": node.function, "template": node.template, **node.extra}
     return str(parts["template"]).replace("%(function)s", str(parts["function"]))

@@ -16,6 +16,8 @@ from django.db import models
 from django.db.models import functions
 from django.db.models.expressions import CombinedExpression
 
+from ...authorship import is_djangos
+
 _OPERATORS: Final[dict[type, str]] = {ast.Add: "+", ast.Sub: "-", ast.Mult: "*", ast.Div: "/", ast.Mod: "%%"}
 _FUNCTIONS: Final[dict[str, Any]] = {
     **{name.lower(): getattr(functions, name) for name in ("Round", "Ceil", "Floor", "Abs", "Sign", "Mod", "Power")},
@@ -40,11 +42,6 @@ def _decimal_field(digits: Any, places: Any) -> Any:
 def _truncated(value: Any, places: int) -> Any:
     rest = CombinedExpression(value, "%%", models.Value(Decimal(1).scaleb(-places)))
     return functions.Round(CombinedExpression(value, "-", rest, models.DecimalField()), places)
-
-
-def is_djangos(method: Any) -> bool:
-    """Return whether Django defines a method."""
-    return str(getattr(method, "__module__", "")).startswith("django.")
 
 
 def template_of(node: Any) -> str | None:

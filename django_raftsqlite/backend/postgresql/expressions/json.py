@@ -18,6 +18,7 @@ from django.db.models.functions import Cast, Coalesce, JSONArray, JSONObject, Nu
 from django.db.models.sql import Query
 
 from ....core.sqlite.text import masked
+from ...authorship import is_djangos
 from ...functions import json as jsonb
 from ..containers import computed, element_type, field_of, is_array, is_json, stored
 from ..translations import Sql, translates, writes_own_sql
@@ -56,8 +57,7 @@ def _is_canonical(node: Any) -> bool:
         return node.value is None or type(field_of(node)) is JSONField
     if isinstance(node, Subquery | Query) and not writes_own_sql(node):
         return all(map(_is_canonical, selected(getattr(node, "query", node))))
-    is_djangos = not writes_own_sql(node) and type(node).__module__.startswith("django.")
-    return is_djangos and is_json(field_of(node))
+    return not writes_own_sql(node) and is_djangos(type(node)) and is_json(field_of(node))
 
 
 def document(node: Any, compiler: Any) -> Sql:

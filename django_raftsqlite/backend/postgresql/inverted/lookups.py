@@ -8,6 +8,7 @@ from functools import lru_cache, partial
 from importlib import import_module
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from ...authorship import is_djangos
 from ...functions.search import queries
 from ...functions.unaccent import unaccent
 from ..containers import field_of, is_array, is_json
@@ -100,6 +101,6 @@ _READERS: Final[dict[str, Reader]] = {
 @lru_cache(maxsize=1024)
 def reader_of(node_class: type) -> Reader | None:
     """Return the reader for a class of lookup, or None. A project's subclass may mean anything."""
-    if not node_class.__module__.startswith("django."):
+    if not is_djangos(node_class):
         return None
     return next((_READERS[base.__name__] for base in node_class.__mro__ if base.__name__ in _READERS), None)

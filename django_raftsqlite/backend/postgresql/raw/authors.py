@@ -12,6 +12,8 @@ from typing import Final
 from django.db.backends.utils import CursorWrapper
 from django.db.models.sql import compiler
 
+from ...authorship import is_djangos_module
+
 _COMPILERS: Final = vars(compiler)
 _DISPATCH: Final = CursorWrapper._execute_with_wrappers.__code__  # type: ignore[attr-defined]
 _PASSING_ON: Final = frozenset(("execute", "executemany", "_record"))
@@ -45,7 +47,7 @@ def _is_from_project(caller: FrameType) -> bool:
         return False
     author = next((each for each in frames if each.f_code.co_name not in _PASSING_ON), caller)
     module = str(author.f_globals.get("__name__"))
-    if module.startswith(("django.", "django_raftsqlite.")):
+    if is_djangos_module(module) or module.startswith("django_raftsqlite."):
         return module in _FOR_PROJECTS
     return not _chooses_by_vendor(author.f_code)
 
@@ -56,7 +58,7 @@ def is_within_as_sqlite() -> bool:
     method = next(methods, None)
     if method is None or method.f_code.co_name != "as_sqlite":
         return False
-    return not str(method.f_globals.get("__name__")).startswith("django.")
+    return not is_djangos_module(method.f_globals.get("__name__"))
 
 
 def _outwards(frame: FrameType | None) -> Iterator[FrameType]:
