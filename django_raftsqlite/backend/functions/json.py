@@ -27,6 +27,7 @@ _STRING_OR_ZERO: Final = re.compile(rf"({_STRING})|\.0(?![0-9])")
 _STRING_OR_SEPARATOR: Final = re.compile(rf"{_STRING}|([,:])")
 _REFUSED: Final = re.compile("[\0\ud800-\udfff]")
 _INDEX: Final = re.compile(r"[ \t-\r]*[-+]?[0-9]{1,10}")
+_MOST_CACHED_CHARACTERS: Final = 500
 _INVERTED: Final = bytes(range(255, -1, -1))
 
 
@@ -98,10 +99,18 @@ def canonical_of_plain(value: Any, depth: int = 0) -> str:
     if kind is list and depth < MAX_DEPTH:
         return "[" + ",".join([canonical_of_plain(each, depth + 1) for each in value]) + "]"
     if kind is dict and depth < MAX_DEPTH and {str}.issuperset(map(type, value)):
-        keys = sorted(value, key=key_order)
-        members = [f"{canonical_of_plain(key)}:{canonical_of_plain(value[key], depth + 1)}" for key in keys]
-        return "{" + ",".join(members) + "}"
+        is_small = sum(map(len, value)) <= _MOST_CACHED_CHARACTERS
+        keys = (_recent_labels if is_small else _labels)(tuple(value))
+        return "{" + ",".join([label + canonical_of_plain(value[key], depth + 1) for key, label in keys]) + "}"
     raise TypeError
+
+
+def _labels(keys: tuple[str, ...]) -> list[tuple[str, str]]:
+    """Return an object's keys in their order, each with the text that precedes its value."""
+    return [(key, canonical_of_plain(key) + ":") for key in sorted(keys, key=key_order)]
+
+
+_recent_labels = lru_cache(maxsize=256)(_labels)  # the rows of a table mostly have the same keys
 
 
 def by_value(text: str | None) -> str | None:

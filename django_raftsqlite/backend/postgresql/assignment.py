@@ -10,7 +10,7 @@ import math
 import re
 from collections.abc import Callable, Iterable
 from decimal import Decimal
-from typing import Any
+from typing import Any, Final
 
 from django.db import DataError, models
 from django.db.models.expressions import DatabaseDefault
@@ -27,6 +27,9 @@ from .expressions.rewriting import may_rewrite
 from .expressions.sql import Rewritten, call, fill, ordinary, refusal, used_for
 from .translations import Sql
 
+_SCALARS: Final = frozenset((str, int, Decimal))
+_SCALAR_FIELDS: Final = frozenset((*types.SIMPLE_FIELDS, models.DecimalField))
+
 
 def _length(field: Any, connection: Any) -> int | None:
     """Return the length of a `varchar` column. A field's class may declare a length, and yet use another type."""
@@ -41,10 +44,10 @@ def target_of(field: Any) -> types.Type:
 
 def assigned(field: Any, value: Any, connection: Any) -> Any:
     """Return what to store for the result of ``get_db_prep_save()``. Raise DataError if the column cannot hold it."""
-    if value is None:
-        return None
-    if type(value) in {str, int} and type(field) in types.SIMPLE_FIELDS:  # most values
-        return _checked(field, field, value, connection)
+    if value is None or (type(value) is str and _holds_as_it_is(field, value)):
+        return value
+    if type(value) in _SCALARS and type(column := types.column_field(field)) in _SCALAR_FIELDS:  # most other values
+        return _checked(field, column, value, connection)
     if isinstance(value, DatabaseDefault):  # SQLite's INSERT repeats the default, which may have another type
         value = value.expression  # type: ignore[attr-defined]
     if search_type := search.search_type(field):
@@ -57,6 +60,12 @@ def assigned(field: Any, value: Any, connection: Any) -> Any:
     return _checked(field, column, value, connection)
 
 
+def _holds_as_it_is(field: Any, text: str) -> bool:
+    if type(field) in types.SIMPLE_FIELDS:
+        return not field.max_length or len(text) <= int(field.max_length)
+    return type(field) is models.JSONField
+
+
 def _checked(field: Any, column: Any, value: Any, connection: Any) -> Any:
     try:
         return _fitted(column, value, connection)
@@ -67,8 +76,7 @@ def _checked(field: Any, column: Any, value: Any, connection: Any) -> Any:
 
 def _fitted(column: Any, value: Any, connection: Any) -> Any:
     if isinstance(value, str):
-        fits = type(column) in types.SIMPLE_FIELDS and len(value) <= int(column.max_length or len(value))
-        if not fits and (length := _length(column, connection)):
+        if not _holds_as_it_is(column, value) and (length := _length(column, connection)):
             return cast_functions.limited(value, length)
     elif isinstance(value, int) and (bits := target_of(column).bits):
         return in_range(value, bits)
@@ -156,7 +164,9 @@ class Assigning:
 
 def bound(params: Iterable[Any]) -> tuple[Any, ...]:
     """Return a statement's parameters. A decimal becomes a number, since SQLite would not compare its text as one."""
-    return tuple(each if type(each) is int else _bound(each) for each in params)
+    return tuple(
+        [each if type(each) is int or (type(each) is str and "\0" not in each) else _bound(each) for each in params]
+    )
 
 
 def _bound(value: Any) -> Any:

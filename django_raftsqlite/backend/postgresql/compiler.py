@@ -11,6 +11,7 @@ from django.db.models.expressions import Col
 from django.db.models.fields.related_lookups import RelatedExact
 from django.db.models.lookups import Exact, IntegerFieldExact
 from django.db.models.sql import compiler as django_compiler
+from django.db.models.sql.datastructures import BaseTable
 from django.db.models.sql.where import WhereNode
 
 from ...core.common.properties import cached_property
@@ -34,6 +35,7 @@ from .shortcuts import Shortcut
 from .translations import Sql
 
 _EQUALITIES = frozenset((Exact, IntegerFieldExact, RelatedExact))
+_AS_IN_DJANGO = frozenset((Col, BaseTable))
 
 
 class Translating(KnowingForms, Narrowing, plain_compiler.WithinLimits):
@@ -44,8 +46,10 @@ class Translating(KnowingForms, Narrowing, plain_compiler.WithinLimits):
     qualify: Any
 
     def compile(self, node: Any) -> Any:
-        if type(node) is Col or _compares_scalars(node):
+        if type(node) in _AS_IN_DJANGO:
             return super(plain_compiler.WithinLimits, self).compile(node)
+        if _compares_scalars(node):
+            return self._equality(node)
         if type(node) is WhereNode and all(map(_is_plain_equality, node.children)):
             return super().compile(node)
         if memo.get() is None:
@@ -60,6 +64,14 @@ class Translating(KnowingForms, Narrowing, plain_compiler.WithinLimits):
             if (found := translation(node, self)) is not None:
                 return found[0], plain_compiler.Parameters(found[1])
         return super().compile(node)
+
+    def _equality(self, node: Any) -> Any:
+        """Return Django's SQL for a column that equals a value, without copying the column as Django does."""
+        if hasattr(node, "as_sqlite") or node.bilateral_transforms:  # a library has added that
+            return super(plain_compiler.WithinLimits, self).compile(node)
+        column, _ = self.compile(node.lhs)
+        value, params = node.process_rhs(self, self.connection)
+        return f"{column} = {value}", plain_compiler.Parameters(params)
 
     def get_converters(self, expressions: Any) -> Any:
         converters = super().get_converters(expressions)
