@@ -63,7 +63,7 @@ class Activity:
             self._thread = threading.current_thread().name, threading.get_ident()
 
     def add_work(self, rows: int) -> None:
-        """Count a statement that has written or locked some rows."""
+        """Count a write, even one that has failed, or a statement that has locked some rows."""
         self.work += _STATEMENT_WORK + rows
         self.pending_work = 0
 

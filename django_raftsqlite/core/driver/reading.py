@@ -458,7 +458,7 @@ class Readers:
 
     def check_schema(self) -> None:
         """Discard the cached view of the schema if another process has changed the schema."""
-        if self.schema().cookie != self.current().connection.pragma("schema_version"):
+        if self.schema().cookie != self.current().connection.execute("PRAGMA schema_version").get:
             self.forget_schema()
 
     def forget_schema(self) -> None:

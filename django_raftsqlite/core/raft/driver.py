@@ -174,6 +174,12 @@ class RaftDriver:
         replica = self._replica
         return 0 if replica is None else replica.term
 
+    @property
+    def last_index(self) -> int:
+        """The index of the log's last entry, as in :attr:`view`, which takes much longer."""
+        assert self._log is not None
+        return self._log.last_index if self._failed is None else self._failed.last_index
+
     def propose(self, payload: bytes) -> tuple[int, int] | None:
         """Append an entry and return its (index, term); return None if this member does not lead.
 

@@ -568,6 +568,11 @@ def rowcount_digest(rowcount: int) -> bytes:
     return result_digest(0, Result(rowcount=rowcount))
 
 
+def short_hash(values: Sequence[SQLiteValue]) -> int:
+    """Return a hash of 56 bits of a row or a key. That of several rows is the XOR of theirs, and no row has 0."""
+    return int.from_bytes(hashlib.blake2b(new_packer().pack(values), digest_size=7).digest())
+
+
 def pack(value: Any) -> bytes:
     """Encode built-in types. Raises OverflowError for an integer beyond 64 bits, and TypeError for other types."""
     packed: bytes = new_packer().pack(value)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping
-from functools import lru_cache, wraps
 from itertools import dropwhile, islice
 from string import ascii_uppercase
 from typing import NamedTuple, TypeVar
@@ -75,24 +74,29 @@ class Traits(NamedTuple):
 
     verb: str
     may_return: bool
+    dml: bool
+    insert: bool
 
-    @property
-    def dml(self) -> bool:
-        return self.verb in DML
 
-    @property
-    def insert(self) -> bool:
-        return self.verb in {"INSERT", "REPLACE"}
+class _ResultsByText(dict[str, T]):
+    """A function's results, which are found without running any Python code. A race only repeats a call."""
+
+    def __init__(self, function: Callable[[str], T], most: int) -> None:
+        self._function = function
+        self._most = most
+
+    def __missing__(self, sql: str) -> T:
+        result = self._function(sql)
+        if len(sql) <= MAX_CACHED_LENGTH:
+            if len(self) >= self._most:
+                self.clear()
+            self[sql] = result
+        return result
 
 
 def cached_if_short(most: int) -> Callable[[Callable[[str], T]], Callable[[str], T]]:
-    """Cache a function's results for the ``most`` recent SQL texts that are within :data:`MAX_CACHED_LENGTH`."""
-
-    def decorate(function: Callable[[str], T]) -> Callable[[str], T]:
-        cached = lru_cache(most)(function)
-        return wraps(function)(lambda sql: cached(sql) if len(sql) <= MAX_CACHED_LENGTH else function(sql))
-
-    return decorate
+    """Cache a function's results for at ``most`` so many SQL texts that are within :data:`MAX_CACHED_LENGTH`."""
+    return lambda function: _ResultsByText(function, most).__getitem__
 
 
 def tokens(sql: str) -> Iterator[Token]:
@@ -210,7 +214,8 @@ def traits(sql: str) -> Traits:
     verb = _verb(sql)
     upper = sql.upper()
     # REPLACE is not a reserved word, so after WITH it may also be the name of a common table expression.
-    return Traits(verb, verb not in DML or "RETURNING" in upper or (verb == "REPLACE" and "WITH" in upper))
+    may_return = verb not in DML or "RETURNING" in upper or (verb == "REPLACE" and "WITH" in upper)
+    return Traits(verb, may_return, dml=verb in DML, insert=verb in {"INSERT", "REPLACE"})
 
 
 @cached_if_short(2048)
@@ -231,6 +236,7 @@ def quoted(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
+@cached_if_short(512)
 def shortened(sql: str) -> str:
     """Return the beginning of a statement on one line, for display."""
     return " ".join(sql[:500].split())[:200]

@@ -94,6 +94,7 @@ class RowLocks:
         self.flushed_floor = 0  # the highest floor of a lock that was unreported
         self.statement_mark = 0  # the length of the journal before the current statement
         self.contended: Mapping[str, Sequence[int]] = {}  # under the lease: the others' keys, by table
+        self.has_company = False  # whether others have got locks between two of this transaction's grants
         self._node = node
         self._deadline = deadline
         self._activity = activity
@@ -108,6 +109,7 @@ class RowLocks:
         self._next_ids: dict[str, int] = {}
         self._term = 0  # of the last grant
         self._granted_at = 0  # the log index of that grant
+        self._grants_to_others = 0  # by then
         self._reporting = 0  # the term of the last report that has begun
         self._reported = 0  # the term of the last report that has ended
         self._has_asked = False
@@ -482,6 +484,8 @@ class RowLocks:
             for table, key, mode in locks:
                 if mode != PROBE:
                     self._granted[table, key] = self._granted.get((table, key), 0) | mode
+            self.has_company |= bool(self._term) and answer.others != self._grants_to_others
+            self._grants_to_others = answer.others
             self._term = answer.term
             self._granted_at = answer.last_index
             self._is_committing = False

@@ -19,8 +19,11 @@ QUIET_SECONDS = 0.02
 """The time without a log entry after which the writers who have passed seem to be done."""
 OVERHEAD_SHARE = 0.2
 """The share of its time that a long transaction may spend on replays and lock requests before it takes the lease."""
+LONE_OVERHEAD_SECONDS = 0.01
+"""The time beyond that share after which it does so if no other transaction takes row locks, not WAIT_SECONDS."""
 ESCALATED_FACTOR = 3
 """How many times as long a large statement takes at least if its rows are recorded."""
+_SECONDS_PER_LOCK = 0.00001  # The write lease does not save this part of a request, since it reports its locks too.
 _COUNTED_REQUEST_SECONDS = 0.02  # A longer request has waited for a row.
 _COUNTED_PAUSE_SECONDS = 0.1  # A longer pause had a cause that will not recur, such as an election.
 
@@ -39,15 +42,17 @@ class JobPace:
         self._overhead = 0.0  # on views, beyond its share
         self._counted = monotonic()
         self._was_busy = False
+        self._has_company = True
 
     @property
     def wants_lease(self) -> bool:
         """Whether the transaction would be much quicker with the write lease."""
-        return self._was_busy or self._overhead > WAIT_SECONDS
+        return self._was_busy or self._overhead > (WAIT_SECONDS if self._has_company else LONE_OVERHEAD_SECONDS)
 
-    def asked(self, seconds: float) -> None:
-        """Record how long a statement on a view took to get its locks."""
-        self.replayed_on_view(min(seconds, _COUNTED_REQUEST_SECONDS))
+    def asked(self, seconds: float, locks: int, *, has_company: bool) -> None:
+        """Record how long a statement on a view took to get its ``locks``, and whether others take row locks too."""
+        self._has_company = has_company
+        self.replayed_on_view(min(max(seconds - locks * _SECONDS_PER_LOCK, 0.0), _COUNTED_REQUEST_SECONDS))
 
     def replayed_on_view(self, seconds: float) -> None:
         """Record how long it took to replay the write set on a view."""

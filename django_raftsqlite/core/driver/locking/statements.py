@@ -197,7 +197,10 @@ class LockingStatement:
 
     def wait_for(self, locks: Sequence[RowLock], applied: int, on_wait: Callable[[], object] | None = None) -> int:
         """Take some locks of the last run, and return their floor. A large run is too costly to repeat after each."""
-        self._free_unmatched(locks)
+        if self._has_spare_locks:
+            if not self._locks.missing(locks):
+                return 0  # finish() frees them
+            self._free_unmatched(locks)
         applied = applied if len(locks) <= LARGE_ROWS else 0
         return self._locks.acquire(locks, self._action, (), on_wait, applied).floor
 
@@ -212,13 +215,18 @@ class LockingStatement:
         self.needed = [lock for lock in self.needed if lock.mode != PROBE]
         return answer.floor <= applied
 
+    @property
+    def _has_spare_locks(self) -> bool:
+        """Whether the statement may have taken locks that its last run does not need, and should free them."""
+        return self._frees and bool(self.runs > 1 or self.ids or self._selection is not None)
+
     def _free_unmatched(self, wanted: Sequence[RowLock] = ()) -> None:
         """Free the rows of earlier runs that no longer match, or that follow a missing one of the ``wanted`` locks.
 
         The same request takes the latter again, unless it has to wait. So rows are locked in their order.
         An id that was asked for before the first run may be another writer's by now, and is then freed too.
         """
-        if self._frees and (self.runs > 1 or self.ids or self._selection is not None):
+        if self._has_spare_locks:
             missing = set(self._locks.missing(wanted))
             later = set(islice(dropwhile(lambda lock: lock not in missing, wanted), 1, None))
             self._locks.reduce(self._locks.statement_mark, (lock for lock in self.needed if lock not in later))

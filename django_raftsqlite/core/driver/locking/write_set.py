@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import reduce
 from itertools import chain, groupby, pairwise
-from operator import xor
+from operator import itemgetter, xor
 
 from ...exceptions import InternalError
 from ...sqlite.dry_run.commands import Replay
@@ -29,7 +29,7 @@ from ...sqlite.entry import (
 )
 from ...sqlite.errors import StatementError
 from ...sqlite.lock_modes import SHARED
-from ...sqlite.replay.write_sets import hash_rows, reservation
+from ...sqlite.replay.write_sets import hash_each_row, reservation
 from ...sqlite.sql.table_keys import TableKeys
 from ...sqlite.text import shortened
 from ..counting import Inserted
@@ -179,13 +179,13 @@ class WriteSet:
     def read_before(self, rows: Iterable[tuple[str, Row, object]], committed: CommittedState) -> list[int]:
         """Return the hashes of a statement's rows, as they are committed."""
         reader, _, catalog = committed
-        hashes = []
-        for table, key, _ in rows:
+        hashes: list[int] = []
+        for table, group in groupby(rows, itemgetter(0)):
             keys = catalog.keys_of(reader, table)
             if keys is None:
                 raise rolled_back(f"the table {table} was dropped while it was open")
             self._tables[table] = catalog.hash_of(reader, table), keys
-            hashes.append(hash_rows(reader, keys.select_by_key, [key]))
+            hashes += hash_each_row(reader, keys.select_by_key, map(itemgetter(1), group))
         return hashes
 
     def complete(self, committed: CommittedState | None) -> dict[str, int]:

@@ -56,7 +56,7 @@ class ViewRunner:
             if writes:
                 self.forget_view()
             return None
-        pace.asked(locks.waited - waited)
+        pace.asked(locks.waited - waited, len(run.needed), has_company=locks.has_company)
         write = run.as_write(changes_rows=writes)
         if write.access_set.rows is not rows:  # SKIP LOCKED has chosen among them
             before = [*map(dict(zip(rows, before, strict=True)).__getitem__, write.access_set.rows)]

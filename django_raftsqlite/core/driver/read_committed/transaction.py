@@ -195,6 +195,8 @@ class ReadCommittedTransaction(Transaction):
         if isinstance(run.outcome, Result) and (writes or run.needed):
             write.undone = undone
             self._keep(write, run.outcome, locked=len(run.needed))
+        elif writes:
+            self.activity.add_work(0)
         run.finish()
 
     def _begin_statement(self, *, nowait: bool) -> None:
@@ -433,10 +435,12 @@ class ReadCommittedTransaction(Transaction):
                 return
 
     def _yields_before_commit(self) -> bool:
-        """Return whether a COMMIT takes so long that waiting writers should go first, or its writes be merged."""
+        """Return whether a COMMIT is quicker without the lease, or so slow that waiting writers should go first."""
         if self._write_set.unmerged >= 5 * write_set.MERGE_AT and not self._lease_runner.uses_view:
             return not self._write_set.has_escalated
-        return self.activity.is_job and self._parts.pace.is_awaited and not self._write_set.dependent
+        # Under the lease, the host runs the write set first. That is only worth it to find a violated foreign key.
+        is_quicker = self._lease_runner.uses_view and not self._write_set.may_violate_foreign_keys
+        return self.activity.is_job and (is_quicker or self._parts.pace.is_awaited) and not self._write_set.dependent
 
     def _leave(self, *, undo: bool) -> None:
         with self._mutex:

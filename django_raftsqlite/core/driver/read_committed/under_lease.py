@@ -53,7 +53,8 @@ class LeaseRunner:
     """Runs the statements for one holding of the write lease.
 
     Nobody else commits meanwhile. So a job ``uses_view``, which needs no replays and no requests, for as long as its
-    writes are row-local. Anything else, and COMMIT, moves the write set to the speculative connection for good.
+    writes are row-local. Anything else, and a COMMIT under the lease, moves the write set to the speculative
+    connection for good.
 
     Meanwhile the transaction locks free rows without asking. So after the session has ended, nothing else may run
     until :meth:`release` has succeeded.

@@ -7,8 +7,7 @@ import sys
 import sysconfig
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import cache
-from traceback import walk_stack
+from functools import cache, lru_cache
 from types import FrameType
 from typing import Any
 
@@ -26,26 +25,34 @@ _FRAMEWORKS = sys.stdlib_module_names | {"django", "django_raftsqlite", "asgiref
 def caller() -> str:
     """Return the file and line of the project's innermost call, or else those of a library's."""
     library = ""
-    for frame, line in _calls():
-        if str(frame.f_globals.get("__name__")).partition(".")[0] not in _FRAMEWORKS:
-            place = f"{frame.f_code.co_filename}:{line}"
+    for frame in _frames():
+        if not _is_framework(frame.f_globals.get("__name__")):
+            place = f"{frame.f_code.co_filename}:{frame.f_lineno}"
             if not _is_installed(frame.f_code.co_filename):
                 return place
             library = library or place
     return library or "a thread without the project's code"
 
 
-def _calls() -> Iterator[tuple[FrameType, int]]:
-    """Yield this thread's frames and lines, innermost first, and then those of the task that awaits this thread."""
-    yield from walk_stack(sys._getframe())
+def _frames() -> Iterator[FrameType]:
+    """Yield this thread's frames, innermost first, and then those of the task that awaits this thread."""
+    frame: FrameType | None = sys._getframe(2)
+    while frame is not None:
+        yield frame
+        frame = frame.f_back
     sync = sys.modules.get("asgiref.sync")  # this layer also runs without Django
     task = sync and getattr(sync.SyncToAsync.threadlocal, "current_task", None)  # older releases do not record it
     coroutine: Any = task and task.get_coro()
     awaiting = []
     while frame := getattr(coroutine, "cr_frame", None):
-        awaiting.append((frame, frame.f_lineno))
+        awaiting.append(frame)
         coroutine = coroutine.cr_await
     yield from reversed(awaiting)
+
+
+@lru_cache(maxsize=4096)
+def _is_framework(module: str | None) -> bool:
+    return str(module).partition(".")[0] in _FRAMEWORKS
 
 
 @cache

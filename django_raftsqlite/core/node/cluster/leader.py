@@ -263,7 +263,7 @@ class Leader:
         if not self._is_active or self._health.stuck is not None or not self._may_propose():
             return False
         write = QueuedItem(b"first protocol", _protocol_item(protocol), False, "", float("inf"))
-        if not self._append(self.row_locks.judge([write], self._raft.view.last_index + 1), [write], solo=False):
+        if not self._append(self.row_locks.judge([write], self._raft.last_index + 1), [write], solo=False):
             return False
         self._first_protocol_term = self.view.term
         return True
@@ -326,7 +326,7 @@ class Leader:
             if not batch:
                 return
             batch = [write for write in batch if self._may_enter(write)]
-            items = self.row_locks.judge(batch, self._raft.view.last_index + 1)
+            items = self.row_locks.judge(batch, self._raft.last_index + 1)
             for entry, alone in [(items[:-1], False), (items[-1:], True)] if solo else [(items, False)]:
                 if entry and not self._append(entry, batch, solo=alone):
                     return  # leadership is lost: the next view shows that, and every node resends its requests
@@ -353,7 +353,7 @@ class Leader:
         self._recall_lease()
 
     def _send_grant(self, lease: Lease) -> None:
-        message = LeaseGranted(type="node.granted", lease=lease.id, index=self._raft.view.last_index)
+        message = LeaseGranted(type="node.granted", lease=lease.id, index=self._raft.last_index)
         if self.row_locks.manager.table.holders:
             message["has_locks"] = True
         self._raft.awaited_by(lease.source)

@@ -162,8 +162,9 @@ class LockManager:
         self._grant(holder, [SEQUENCES], locks=locks)
 
     def _lock_in_order(self, holder: Holder, call: LockCall) -> None:
+        is_alone = self.table.is_alone(holder)
         for lock in islice(call.locks, holder.position, None):
-            if self._first_obstacle(holder, [lock]) and not self.queues.has_outwaited(holder, lock):
+            if not is_alone and self._first_obstacle(holder, [lock]) and not self.queues.has_outwaited(holder, lock):
                 probes_row = lock.mode == PROBE and lock.key != WHOLE  # its last writer may have ended the collision
                 had = call.locks[: holder.position + probes_row]
                 written = map(self.table.floor if holder.has_waited or probes_row else self.table.last_write, had)
@@ -210,7 +211,7 @@ class LockManager:
         self._grant(holder, granted, locks=obstacles)
 
     def _first_obstacle(self, holder: Holder | None, locks: Iterable[RowLock]) -> RowLock | None:
-        for lock in locks:
+        for lock in () if self.table.is_alone(holder) else locks:
             if blockers := self.table.blockers(lock, holder):
                 for each in blockers:
                     each.is_wanted = True

@@ -122,6 +122,10 @@ class LockTable:
         found += self._everything.modes
         return [each for each in found if each is not asker] if found else found
 
+    def is_alone(self, asker: Holder | None) -> bool:
+        """Return whether no other has any lock."""
+        return len(self.holders) == (asker in self.holders)
+
     def add(self, holder: Holder, lock: RowLock, *, counted: bool = True) -> None:
         """Give a lock to a holder, in addition to the mode that it has."""
         name, key, mode = lock

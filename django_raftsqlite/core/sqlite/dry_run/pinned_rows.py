@@ -5,11 +5,15 @@ Unlike the original, such a statement is not affected by what others commit late
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable
+from functools import lru_cache
+from itertools import chain
+from operator import attrgetter
+from typing import NamedTuple
 
-from ..entry import AccessSet, Pinned, SQLiteValue
+from ..entry import AccessSet, Pinned, Row
 from ..service_tables import IN_COMMIT_ORDER
-from ..sql.table_keys import TableKeys
+from ..sql.table_keys import TableKeys, picker
 from ..text import quoted
 from .touched_rows import TouchedRow, TouchedRows
 
@@ -30,7 +34,8 @@ def access_set(
         locked = locked._replace(provisional=provisional)
     are_notices = touched.has_values and 0 < len(touched.notices) == rowcount
     if table is not None and table.name == IN_COMMIT_ORDER and are_notices:
-        return locked._replace(pinned=_pinned_insert(table, touched.notices, table.columns[1:]), is_row_local=True)
+        pinned = _filled(_shape_of_insert(table, table.columns[1:]), touched.notices)
+        return locked._replace(pinned=pinned, is_row_local=True)
     if table is not None and not touched.wrote and not rowcount:
         return locked._replace(is_row_local=True)
     if why := _why_not_pinned(touched, rows, rowcount):
@@ -107,21 +112,37 @@ def _has_lost_identities(touched: TouchedRows, table: TableKeys, rows: list[Touc
 
 def _pinned(table: TableKeys, rows: list[TouchedRow], changed: list[str], *, ordered: bool) -> Pinned:
     """Return the statement that writes ``rows``. Unless it is ``ordered``, an UPDATE goes by rowid."""
+    return _filled(_shape(table, frozenset([row.operation for row in rows]), tuple(changed), ordered=ordered), rows)
+
+
+class _Shape(NamedTuple):
+    """A pinned statement without values, and a function that takes those from a row."""
+
+    pinned: Pinned
+    values_of: Callable[[Row], Row]
+
+
+def _filled(shape: _Shape, rows: list[TouchedRow]) -> Pinned:
+    values = [*chain.from_iterable(map(shape.values_of, map(attrgetter("values"), rows)))]
+    return shape.pinned._replace(values=values)
+
+
+@lru_cache(maxsize=512)
+def _shape(table: TableKeys, operations: frozenset[str], changed: tuple[str, ...], *, ordered: bool) -> _Shape:
     name = quoted(table.name)
     key = table.identity.expressions
-    operations = {row.operation for row in rows}
     if "DELETE" in operations:
         before = f"DELETE FROM {name} WHERE ({', '.join(key)}) IN (SELECT * FROM ("
         single = f"DELETE FROM {name} WHERE {table.by_key}"
-        return Pinned(before, "))", len(key), 0, _values(table, rows, key), single, table.may_scan)
+        return _Shape(Pinned(before, "))", len(key), 0, (), single, table.may_scan), table.identify)
     stored = table.columns[table.stored]
     if "UPDATE" not in operations:
-        return _pinned_insert(table, rows, stored)
+        return _shape_of_insert(table, stored)
     upsert = (
         f" ON CONFLICT ({', '.join(key)}) DO UPDATE SET {', '.join(f'{each} = excluded.{each}' for each in changed)}"
     )
     if "INSERT" in operations:
-        return _pinned_insert(table, rows, stored)._replace(after=upsert)
+        return _shape_of_insert(table, stored, upsert)
     numbers = {column: number for number, column in enumerate(changed, len(key) + 1)}
     given = {column: f"_raftsqlite.column{number}" for column, number in numbers.items()}
     where = " AND ".join(f"{name}.{column} = _raftsqlite.column{number}" for number, column in enumerate(key, 1))
@@ -133,15 +154,11 @@ def _pinned(table: TableKeys, rows: list[TouchedRow], changed: list[str], *, ord
         before = f"UPDATE {name} SET {', '.join(map(' = '.join, given.items()))} FROM ("
         after = f") AS _raftsqlite WHERE {where}"
     single = f"UPDATE {name} SET {', '.join(f'{each} = ?{numbers[each]}' for each in changed)} WHERE {table.by_key}"
-    values = _values(table, rows, key + changed)
-    return Pinned(before, after, len(key + changed), 0 if ordered else len(key), values, single, table.may_scan)
+    places = table.places([*key, *changed])
+    pinned = Pinned(before, after, len(places), 0 if ordered else len(key), (), single, table.may_scan)
+    return _Shape(pinned, picker(places))
 
 
-def _pinned_insert(table: TableKeys, rows: list[TouchedRow], columns: list[str]) -> Pinned:
+def _shape_of_insert(table: TableKeys, columns: list[str], after: str = "") -> _Shape:
     before = f"INSERT INTO {quoted(table.name)} ({', '.join(columns)}) "
-    return Pinned(before, "", len(columns), 0, _values(table, rows, columns))
-
-
-def _values(table: TableKeys, rows: list[TouchedRow], columns: Sequence[str]) -> list[SQLiteValue]:
-    places = [*map(table.columns.index, columns)]
-    return [row.values[place] for row in rows for place in places]
+    return _Shape(Pinned(before, after, len(columns), 0, ()), picker(table.places(columns)))

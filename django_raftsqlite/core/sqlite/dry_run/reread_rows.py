@@ -12,8 +12,7 @@ from typing import Any, NamedTuple
 
 import apsw
 
-from ..entry import Row, pack
-from ..replay.write_sets import row_hash
+from ..entry import Row, pack, short_hash
 from ..sql.table_keys import TableKeys
 from ..text import quoted
 from .touched_rows import TouchedRow, TouchedRows
@@ -82,7 +81,7 @@ class RereadRows:
         size = table.size
         for rowid, now in self._select(keys, keys.selected, list(table.former)):
             values = self._kept_values(table, now, assigned)
-            row = TouchedRow(keys, values, {}, "INSERT", not is_target, row_hash(now[keys.stored]))
+            row = TouchedRow(keys, values, {}, "INSERT", not is_target, short_hash(now[keys.stored]))
             if (former := table.former.pop(rowid)) is not None:
                 row.operation = "UPDATE"
                 row.replaced = dict.fromkeys(assigned) | _changed_keys(table, former, now)

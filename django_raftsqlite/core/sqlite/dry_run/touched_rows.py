@@ -15,17 +15,18 @@ from typing import Any
 import apsw
 
 from .. import lock_modes
-from ..entry import Found, Result, Row, RowLock, new_packer, pack
+from ..entry import Found, Result, Row, RowLock, SQLiteValue, new_packer, pack, short_hash
 from ..lock_modes import CHANGED, KEY, LOCKED, UNIQUE_VALUE, WHOLE
 from ..replay.digest import MAX_MEMORY_BYTES
 from ..replay.table_digest import hash_tables, stored_values
-from ..replay.write_sets import row_hash
 from ..service_tables import DERIVED, IN_COMMIT_ORDER
 from ..sql.judgement import Judgement
-from ..sql.table_keys import TableKeys
+from ..sql.table_keys import TableKeys, picker
 from ..text import folded, quoted
 
 KeysOf = Callable[[str], TableKeys | None]
+_Change = tuple[Any, str, bool]
+"""A changed row's former values, or its new ones; the operation; and whether that was indirect."""
 
 LARGE_ROWS = 1000
 """The number of rows above which a statement is *large*. Its rows are read only if somebody needs them."""
@@ -34,7 +35,10 @@ MAX_LARGE_BYTES = 32 * 1024 * 1024
 """The most rows of a large statement that are recorded, and their most memory. Above that, they are reread."""
 
 _ROWIDS_PER_QUERY = 10_000
-_VALUE_MODE = LOCKED | CHANGED | UNIQUE_VALUE
+_NO_CHANGE = apsw.no_change
+_ROW_MODE = LOCKED | CHANGED
+_REKEYING_MODE = _ROW_MODE | KEY
+_VALUE_MODE = _ROW_MODE | UNIQUE_VALUE
 
 
 @dataclass(slots=True)
@@ -59,24 +63,18 @@ class TouchedRow:
         """The hash of the row that the statement has left, or 0 if it has left none."""
         if self.operation == "DELETE":
             return 0
-        return row_hash(self.values[self.table.stored]) if self.hashed is None else self.hashed
+        return short_hash(self.values[self.table.stored]) if self.hashed is None else self.hashed
 
-    @property
-    def changed(self) -> set[str]:
-        """The columns that an UPDATE changed."""
-        return {self.table.columns[place] for place in self.replaced}
-
-    def changes(self, columns: Iterable[str]) -> bool:
-        """Return whether the statement has added, changed or removed the values of some columns."""
-        return self.operation != "UPDATE" or not self.changed.isdisjoint(columns)
+    def changes(self, places: Iterable[int]) -> bool:
+        """Return whether the statement has added, changed or removed the values at some positions."""
+        return self.operation != "UPDATE" or not self.replaced.keys().isdisjoint(places)
 
     @property
     def lock(self) -> RowLock:
         """The lock on the row itself. As on PostgreSQL, a change of a unique column makes references wait."""
         table = self.table
-        changed = self.changed if self.replaced and table.uniques else None
-        rekeyed = changed and any(changed.intersection(unique.expressions) for unique in table.uniques)
-        mode = LOCKED | CHANGED | (KEY if rekeyed or self.operation == "DELETE" else 0)
+        rekeys = self.operation == "DELETE" or not table.key_places.isdisjoint(self.replaced)
+        mode = _REKEYING_MODE if rekeys else _ROW_MODE
         return RowLock(table.name, table.identity.key(table.identify(self.values)), mode)
 
 
@@ -292,28 +290,23 @@ class TouchedRows:
 
     def _read(self, session: apsw.Session | None, most_bytes: int) -> list[TouchedRow] | None:
         """Return the rows in the order in which they were written, or None if they take too much memory."""
-        changes: dict[tuple[str, Row], tuple[Any, str, bool]] = {}
-        primary: dict[str, list[int]] = {}
-        for change in () if session is None else apsw.Changeset.iter(session.changeset()):
-            name = folded(change.name)
-            values = change.old or change.new or ()
-            if name not in primary:
-                primary[name] = sorted(change.pk_columns)
-            changes[name, _at(values, primary[name])] = values, change.op, change.indirect
+        changes, primary = ({}, {}) if session is None else _changes_of(session)
         rows = []
         size = 0
         for written, group in groupby(self._rowids, itemgetter(0)):
             if (table := self._keys_of(folded(written))) is None:
                 continue
-            rowids = [(rowid,) for _, rowid in group]
+            key_of = primary.get(table.name)
+            rowids = zip(map(itemgetter(1), group))
             for found in self._connection.executemany(f"{table.select} WHERE _rowid_ = ?", rowids):
                 if (size := size + len(self._pack(found))) > most_bytes:
                     return None
                 if session is None:
                     rows.append(TouchedRow(table, found, {}, "INSERT"))
-                else:
-                    key = table.name, _at(found, primary.get(table.name, []))
-                    rows.append(_touched(table, found, *changes.pop(key, ((), "UPDATE", False))))
+                elif key_of and (change := changes.pop((table.name, key_of(found)), None)):
+                    rows.append(_touched(table, found, *change))
+                else:  # an UPDATE has left its values as they were
+                    rows.append(TouchedRow(table, found, {}))
         for (name, _), (values, operation, indirect) in sorted(changes.items(), key=lambda item: self._pack(item[0])):
             if (table := self._keys_of(name)) is not None:
                 now = values
@@ -326,12 +319,14 @@ class TouchedRows:
         """Return the locks on the rows and on their new unique values, or on their tables."""
         if self._locks is not None:
             return self._locks
-        mode = LOCKED | CHANGED | (KEY if self.tables and self.judgement.operation == "DELETE" else 0)
+        mode = _REKEYING_MODE if self.judgement.operation == "DELETE" else _ROW_MODE
         locks = self._locks = [RowLock(table, WHOLE, mode) for table in sorted(self.tables)]
         for row in self.rows:
             locks.append(row.lock)
-            if row.table.uniques and row.operation != "DELETE" and row.changes(row.table.unique_columns):
-                locks += [RowLock(row.table.name, key, _VALUE_MODE) for key in row.table.unique_keys(row.values)]
+            table = row.table
+            if table.uniques and row.operation != "DELETE" and row.changes(table.unique_places):
+                for key in table.unique_keys(row.values):
+                    locks.append(RowLock(table.name, key, _VALUE_MODE))
         return locks
 
     def found(self) -> Found | None:
@@ -346,14 +341,16 @@ class TouchedRows:
         for row in self.rows:
             table = row.table
             key = 0
-            for number, (parent, columns, referenced) in enumerate(table.parents):
-                if row.changes(columns):
+            for number, places in enumerate(table.referring_places):
+                if row.changes(places):
                     key = key or table.identity.key(table.identify(row.values))
-                    values = (None,) if row.operation == "DELETE" else table.pick(row.values, columns)
-                    yield table.name, key, number, parent, self._parent_key(parent, referenced, values)
+                    parent, _, referenced = table.parents[number]
+                    named = None if row.operation == "DELETE" else self._parent_key(parent, referenced, row, places)
+                    yield table.name, key, number, parent, named
 
-    def _parent_key(self, table: str, columns: list[str], values: Row) -> int | None:
-        """Return the lock key of the row that has ``values`` in ``columns``, which default to the primary key."""
+    def _parent_key(self, table: str, columns: list[str], child: TouchedRow, places: list[int]) -> int | None:
+        """Return the lock key of the row that a child names by ``columns``, which default to the primary key."""
+        values = tuple(map(child.values.__getitem__, places))
         if None in values or (parent := self._keys_of(table)) is None:
             return None
         if columns in ([], parent.identity.expressions):
@@ -369,13 +366,28 @@ def _only_adds_rows(judgement: Judgement, table: TableKeys | None) -> bool:
     return plain and judgement.only_adds_rows
 
 
-def _at(values: Any, places: list[int]) -> Row:
-    return tuple(map(values.__getitem__, places))
+def _changes_of(session: apsw.Session) -> tuple[dict[tuple[str, Row], _Change], dict[str, Callable[[Row], Row]]]:
+    """Return a session's changes by table and primary key, and for each table a function that gives a row's key."""
+    changes = {}
+    primary = {}
+    listed = None
+    for change in apsw.Changeset.iter(session.changeset()):
+        if change.name != listed:
+            listed = change.name
+            name = folded(listed)
+            key_of = primary[name] = picker(sorted(change.pk_columns))
+        values: Any = change.old or change.new
+        changes[name, key_of(values)] = values, change.op, change.indirect
+    return changes, primary
 
 
 def _touched(table: TableKeys, now: Any, before: Any, operation: str, indirect: bool) -> TouchedRow:
     if operation != "UPDATE":
         return TouchedRow(table, now, {}, operation, indirect)
-    replaced = {place: value for place, value in enumerate(before) if value is not apsw.no_change}
-    changed = {place: value for place, value in replaced.items() if pack(value) != pack(now[place])}
+    changed = {place: old for place, old in enumerate(before) if old is not _NO_CHANGE and _differ(old, now[place])}
     return TouchedRow(table, now, changed, operation, indirect)
+
+
+def _differ(one: SQLiteValue, other: SQLiteValue) -> bool:
+    """Return whether SQLite stores two values differently, as it does 1 and 1.0."""
+    return one != other or (float in (type(one), type(other)) and pack(one) != pack(other))

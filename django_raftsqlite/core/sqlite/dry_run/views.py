@@ -249,6 +249,9 @@ class ViewPool:
     def _take(self, borrower: object, content: object) -> View | None:
         """Return the best idle view, or None if the caller should open another."""
         with self._changed:
+            if self._views and (last := self._views[-1]).content is content and last.borrower is None:
+                last.borrower = borrower
+                return last
             self._changed.wait_for(lambda: self._has_room() or self._idle(), VIEW_WAIT_SECONDS)
             idle = self._idle()
             best = [view for view in idle if view.content is content] or [v for v in idle if v.content is None]
@@ -270,7 +273,7 @@ class ViewPool:
         """Release a view's snapshot, and let others use the view."""
         view.private.suspend()
         with self._changed:
-            if not self._closed and len(self._idle()) < VIEWS_KEPT:
+            if not self._closed and (len(self._views) <= VIEWS_KEPT or len(self._idle()) < VIEWS_KEPT):
                 view.borrower = None
                 self._changed.notify()
                 return

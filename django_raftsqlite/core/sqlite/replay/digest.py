@@ -58,10 +58,11 @@ class Recorder:
         self._session: apsw.Session | None = None
         self._shadow: frozenset[str] | None = None
         self._limit: int | None = None
+        self._is_needless: Callable[[], bool] = bool
         self._steps = 0
 
-    def start(self, limit: int | None = None) -> None:
-        """Start recording. The recording is abandoned once it takes more than ``limit`` bytes of memory."""
+    def start(self, limit: int | None = None, is_needless: Callable[[], bool] = bool) -> None:
+        """Start recording. With a ``limit``, that is abandoned once it takes more bytes, or ``is_needless``."""
         shadow = self.shadow
         session = apsw.Session(self._connection, "main")
         self._session = session
@@ -71,6 +72,7 @@ class Recorder:
             session.table_filter(lambda table: table not in shadow)
         session.attach()
         self._limit = limit
+        self._is_needless = is_needless
         if limit is not None:
             self._check_after(_FIRST_CHECK_STEPS)
 
@@ -193,8 +195,10 @@ class Recorder:
     # the size meanwhile. The handler runs rarely, because each call has to wait for the GIL.
 
     def check_size(self) -> None:
-        """Abandon the recording if the memory limit is exceeded. Call this method between statements."""
-        if self._session is not None and self._limit is not None and self._session.memory_used > self._limit:
+        """Abandon the recording if it is too large or needless. Call this method between statements."""
+        if self._session is None or self._limit is None:
+            return
+        if self._session.memory_used > self._limit or self._is_needless():
             self._session.enabled = False
             self._stop_watching()
 

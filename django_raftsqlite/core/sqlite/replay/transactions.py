@@ -371,11 +371,15 @@ class TransactionRunner:
         them takes is not. So if the recording of a few rows runs out of memory, the transaction is undone and the
         size of the rows is measured. That size then decides whether the next run hashes or counts the rows.
         """
-        self._recorder.start(MAX_MEMORY_BYTES)
+        most = MAX_ROWS_WHILE_MOVING if self._moving else MAX_ROWS
+
+        def are_many() -> bool:
+            return self._connection.counters.written() > most
+
+        self._recorder.start(MAX_MEMORY_BYTES, are_many)
         try:
             decision = run()
-            most = MAX_ROWS_WHILE_MOVING if self._moving else MAX_ROWS
-            if not decision.changed or self._connection.counters.written() > most:
+            if not decision.changed or are_many():
                 return self._counted(decision)
             self._recorder.check_size()
             if self._recorder.complete:

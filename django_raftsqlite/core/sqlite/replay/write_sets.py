@@ -6,13 +6,12 @@ refuses the transaction.
 
 from __future__ import annotations
 
-import hashlib
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import apsw
 
-from ..entry import Item, ItemKind, Parameters, Preconditions, RequestId, Row, SQLiteValue, pack, unpack
+from ..entry import Item, ItemKind, Parameters, Preconditions, RequestId, Row, SQLiteValue, pack, short_hash, unpack
 from ..errors import MalformedEntry
 from ..tables import State
 
@@ -80,11 +79,6 @@ def reservation(table: str, highest: int) -> list[tuple[str, Parameters]]:
     ]
 
 
-def row_hash(values: Row) -> int:
-    """Return a hash of a row. That of several rows is the XOR of theirs, and a missing row has 0."""
-    return int.from_bytes(hashlib.blake2b(pack(values), digest_size=7).digest(), "big")
-
-
 def hash_rows(connection: apsw.Connection, select: str, keys: Iterable[Sequence[SQLiteValue]]) -> int:
     """Return the hash of the rows that a query finds for some keys. A row with invalid text counts as missing."""
     hashed = 0
@@ -93,12 +87,22 @@ def hash_rows(connection: apsw.Connection, select: str, keys: Iterable[Sequence[
     while True:
         try:
             for row in cursor.executemany(select, remaining):
-                hashed ^= row_hash(row)
+                hashed ^= short_hash(row)
         except UnicodeDecodeError:
             cursor.close(True)
             cursor = connection.cursor()
         else:
             return hashed
+
+
+def hash_each_row(connection: apsw.Connection, select: str, keys: Iterable[Row]) -> Iterator[int]:
+    """Yield the result of :func:`hash_rows` for each key of a query that finds at most one row."""
+    for key in keys:
+        try:
+            found: Any = connection.execute(select, key).fetchall()
+        except UnicodeDecodeError:
+            found = ()
+        yield short_hash(found[0]) if found else 0
 
 
 def hash_definition(connection: apsw.Connection, table: str) -> int:

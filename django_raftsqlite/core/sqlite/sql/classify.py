@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import enum
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass
 from itertools import dropwhile, islice, pairwise
 from typing import Final
@@ -17,7 +18,7 @@ from ...common.removed import instead_of_concurrent
 from ...exceptions import NotSupportedError, ProgrammingError
 from ..determinism.connections import SQLiteConnection
 from ..determinism.functions import COUNTING
-from ..text import DML, MAX_CACHED_LENGTH, Token, comments, has_keyword, quoted, tokens, traits
+from ..text import DML, MAX_CACHED_LENGTH, Token, cached_if_short, comments, has_keyword, quoted, tokens, traits
 from . import pragmas
 from .compiling import STACKED, Actions, actions_of
 from .definitions import check_definition, check_own_names
@@ -87,6 +88,11 @@ class Classified:
     counting: bool = False
 
 
+_SAVEPOINT_KINDS: Final = {"": Kind.SAVEPOINT, "RELEASE ": Kind.RELEASE, "ROLLBACK TO ": Kind.ROLLBACK_TO}
+_DJANGOS_SAVEPOINT: Final = re.compile(r'(|RELEASE |ROLLBACK TO )SAVEPOINT "(\w+)"', re.ASCII)
+"""The statements of a nested ``atomic()``. Their names never recur, so they would only fill the cache."""
+
+
 def classify(connection: apsw.Connection, sql: str) -> Classified:
     """Return whether a statement reads, writes or controls a transaction, along with details such as its tables.
 
@@ -100,6 +106,9 @@ def classify(connection: apsw.Connection, sql: str) -> Classified:
     try:
         return connection.classified[sql]  # type: ignore[attr-defined,no-any-return]
     except (KeyError, AttributeError):
+        if savepoint := _DJANGOS_SAVEPOINT.fullmatch(sql):
+            kind = _SAVEPOINT_KINDS[savepoint[1]]
+            return Classified(kind, sql.partition(" ")[0], savepoint=savepoint[2])
         classified = _classify(connection, sql)
     if isinstance(connection, SQLiteConnection):
         if classified.private:
@@ -149,7 +158,8 @@ def classify_read(sql: str, verb: str) -> Classified:
     )
 
 
-def markers(sql: str) -> dict[int, str]:
+@cached_if_short(512)
+def markers(sql: str) -> Mapping[int, str]:
     """Return the comments of a SELECT that stand for FOR UPDATE, by position."""
     if "/* raftsqlite: " not in sql:
         return {}

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import hashlib
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby
-from operator import methodcaller
+from operator import itemgetter, methodcaller
 from typing import Any, NamedTuple
 
 import apsw
 
 from ...common.properties import cached_property
-from ..entry import Row, SQLiteValue, pack
+from ..entry import Row, SQLiteValue, short_hash
 from ..lock_modes import HASHED
 from ..service_tables import DERIVED, NAMED_BY_UNIQUE_KEY
 from ..text import folded, outer_tokens, quoted, tokens
@@ -54,13 +53,14 @@ class Unique(NamedTuple):
 
     def key(self, values: Sequence[SQLiteValue]) -> int:
         """Return the key of a lock, which is equal for all values that the index considers equal."""
-        compared = [self.name, *self.compared(values)]
-        if not self.name and type(rowid := compared[1]) is int and 0 < rowid < HASHED:
-            return rowid
-        return HASHED + int.from_bytes(hashlib.blake2b(pack(compared), digest_size=7).digest(), "big")
+        if not self.name:
+            rowid = values[0] if type(values[0]) is int else self.compared(values)[0]
+            if type(rowid) is int and 0 < rowid < HASHED:
+                return rowid
+        return HASHED + short_hash([self.name, *map(_comparable, values, self.collations)])
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, eq=False)
 class TableKeys:
     """The keys of an ordinary table, whose ``name`` is in lower case.
 
@@ -98,7 +98,7 @@ class TableKeys:
         """Return whether a write depends on no rows but its own. One that ``rekeys`` deletes or changes a key."""
         return self.is_plain and not (rekeys and self.cascades)
 
-    @property
+    @cached_property
     def is_named_by_rowid(self) -> bool:
         """Whether the key that names a row is its rowid, which SQLite can assign."""
         return self.automatic is not None or self.identity.expressions == ["_rowid_"]
@@ -108,22 +108,35 @@ class TableKeys:
         """Whether the table has a rowid beside its primary key."""
         return self.has_rowid and not self.is_named_by_rowid
 
-    def identify(self, row: Sequence[Any]) -> Row:
-        """Return the values that name a row."""
-        return tuple([row[place] for place in self._identity_places])
+    @cached_property
+    def identify(self) -> Callable[[Row], Row]:
+        """A function that returns the values that name a row."""
+        return picker(self.places(self.identity.expressions))
+
+    def places(self, columns: Iterable[str]) -> list[int]:
+        """Return the positions of some of the ``columns``."""
+        return [*map(self.columns.index, columns)]
 
     @cached_property
-    def _identity_places(self) -> list[int]:
-        return [*map(self.columns.index, self.identity.expressions)]
+    def unique_places(self) -> frozenset[int]:
+        """The positions of the ``unique_columns``."""
+        return frozenset(self.places(self.unique_columns))
+
+    @cached_property
+    def key_places(self) -> frozenset[int]:
+        """The positions of the columns that a unique index has as they are, so that a foreign key may name them."""
+        indexed = {expression for unique in self.uniques for expression in unique.expressions}
+        return frozenset(self.places(indexed.intersection(self.columns)))
+
+    @cached_property
+    def referring_places(self) -> list[list[int]]:
+        """The positions of the columns that refer to each of the ``parents``."""
+        return [self.places(columns) for _, columns, _ in self.parents]
 
     def columns_named(self, names: Collection[str]) -> set[str]:
         """Return those of the ``columns`` whose unquoted names, in lower case, are among ``names``."""
         wanted = set(map(quoted, names))
         return {column for column in self.columns if folded(column) in wanted}
-
-    def pick(self, row: Sequence[Any], columns: Sequence[str]) -> Row:
-        """Return the values of some columns of a row."""
-        return tuple([row[self.columns.index(column)] for column in columns])
 
     @cached_property
     def by_key(self) -> str:
@@ -147,15 +160,25 @@ class TableKeys:
 
     def unique_keys(self, row: Row) -> list[int]:
         """Return the keys of the unique values in a row of :attr:`select`. NULLs never collide, and have no key."""
-        rest = iter(row[len(self.columns) :])
-        parts = [(unique, [next(rest) for _ in unique.expressions]) for unique in self.uniques]
-        return [unique.key(values) for unique, values in parts if None not in values]
+        keys = []
+        end = len(self.columns)
+        for unique in self.uniques:
+            start = end
+            end += len(unique.expressions)
+            if None not in (values := row[start:end]):
+                keys.append(unique.key(values))
+        return keys
 
     @cached_property
     def highest_id(self) -> str:
         """A query for the number after which SQLite continues to assign ids. Its parameter is the table's name."""
         counter = "SELECT seq FROM sqlite_sequence WHERE name = ? COLLATE NOCASE" if self.reservable else "0 * ?"
         return f"SELECT max(ifnull(({counter}), 0), ifnull((SELECT max(_rowid_) FROM {quoted(self.name)}), 0))"
+
+
+def picker(places: Sequence[int]) -> Callable[[Row], Row]:
+    """Return a function that returns a row's values at some positions, of which there is at least one."""
+    return itemgetter(*places) if len(places) > 1 else itemgetter(slice(places[0], places[0] + 1))
 
 
 def values_clause(rows: int, width: int) -> str:
@@ -334,6 +357,6 @@ def _any_text(_text: str) -> str:
 
 def _comparable(value: SQLiteValue, key: Callable[[str], SQLiteValue]) -> SQLiteValue:
     """Return the same result for all values that are equal under a collation with this key function."""
-    if isinstance(value, float) and value.is_integer() and abs(value) <= 2**63:
-        return int(value)
-    return key(value) if isinstance(value, str) else value
+    if isinstance(value, str):
+        return key(value)
+    return int(value) if isinstance(value, float) and value.is_integer() and abs(value) <= 2**63 else value

@@ -47,7 +47,7 @@ def test_a_wrong_row_is_noticed_even_if_only_a_rollback_to_would_show_it(site, m
 
 @pytest.mark.parametrize("values", [[2, 5], [3, 1], [2, 1, 3, 1]], ids=["value", "row", "one more row"])
 def test_a_job_whose_write_was_pinned_wrongly_commits_nothing(site, monkeypatch, values):
-    monkeypatch.setattr(pinned_rows, "_values", lambda *_: values)
+    monkeypatch.setattr(pinned_rows, "_filled", lambda shape, _: shape.pinned._replace(values=values))
     monkeypatch.setattr(ReadCommittedTransaction, "_wants_lease", lambda _: False)
     assert_refused(site, begin(site), SECOND)
 

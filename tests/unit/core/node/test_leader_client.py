@@ -49,6 +49,10 @@ class Port:
         self.has_quorum_contact = True
         self.awaited: dict[str, int] = {}
 
+    @property
+    def last_index(self) -> int:
+        return self.view.last_index
+
     def progress(self) -> Message:
         return {}
 

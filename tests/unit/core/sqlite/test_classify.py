@@ -105,12 +105,14 @@ def test_transaction_statements_say_their_mode_and_savepoint(reader: SQLiteConne
     assert classify(reader, "BEGIN EXCLUSIVE").begin_mode == "EXCLUSIVE"
     for sql, kind in (
         ('SAVEPOINT "s1_x"', Kind.SAVEPOINT),
+        ('RELEASE SAVEPOINT "s1_x"', Kind.RELEASE),
+        ('ROLLBACK TO SAVEPOINT "s1_x"', Kind.ROLLBACK_TO),
         ("RELEASE SAVEPOINT s1_x;", Kind.RELEASE),
         ("ROLLBACK TRANSACTION TO SAVEPOINT [s1_x]", Kind.ROLLBACK_TO),
         ("ROLLBACK TO `s1_x`", Kind.ROLLBACK_TO),
     ):
         found = classify(reader, sql)
-        assert (found.kind, found.savepoint) == (kind, "s1_x")
+        assert (found.kind, found.keyword, found.savepoint) == (kind, sql.split()[0], "s1_x")
 
 
 def test_select_for_update_is_a_read_with_a_marker(reader: SQLiteConnection) -> None:
