@@ -20,7 +20,7 @@ from django_raftsqlite.core.driver.locking import merging, pace, write_set
 from django_raftsqlite.core.driver.read_committed import under_lease
 from django_raftsqlite.core.driver.states import TransactionState
 from django_raftsqlite.core.node.rows import lock_manager, lock_table
-from django_raftsqlite.core.sqlite.dry_run import reread_rows, touched_rows
+from django_raftsqlite.core.sqlite.dry_run import reread_rows, touched_rows, views
 from django_raftsqlite.core.sqlite.sql.direct_writes import Schema
 
 from .models import Product
@@ -48,6 +48,7 @@ def _unless_rereadable(touched, *arguments):
 def lower_limits(seed: int, fault: str | None) -> None:
     """Choose this process's limits for a seed."""
     random = Random(f"limits {seed}")
+    slow_verb = Random(f"slow {seed}").choice(["UPDATE", "DELETE", "SELECT", (), (), ()])
     changes = [
         (write_set, "MERGE_AT", random.choice([1, 3, 500])),
         (merging, "MAX_ROWS", random.choice([2, 100])),
@@ -61,6 +62,7 @@ def lower_limits(seed: int, fault: str | None) -> None:
         (activity, "JOB_WORK", random.choice([0, 1])),  # 0: even the first statement may run on the job's own view
         (under_lease, "SIGN_OF_LIFE_SECONDS", random.choice([0.0, 0.02])),
         (touched_rows.TouchedRows, "_named_rows", random.choice([_unless_rereadable, _named_rows])),
+        (views.View, "names_foreign_code", lambda _, sql: sql.startswith(slow_verb)),  # which needs the host
     ]
     _patches.close()
     for owner, name, value in [*changes, *([FAULTS[fault]] if fault else [])]:
