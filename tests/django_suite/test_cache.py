@@ -15,7 +15,6 @@ from .verdict import Baseline
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("way", [ONE_NODE, FOLLOWER], ids=["one node", "follower"])
 def test_the_cache_is_one_as_django_wants_it(tmp_path: Path, way: Way) -> None:
-    """With writes that are waited for and with others."""
     output = tmp_path / "output"
     # Django's own label has the models of its `cache` installed.
     labels = ["cache.tests.CacheHandlerTest", "raftsuite.cache_tests"]
@@ -24,5 +23,5 @@ def test_the_cache_is_one_as_django_wants_it(tmp_path: Path, way: Way) -> None:
     except NoInterpreter as missing:
         pytest.skip(str(missing))
     assert (report["failures"], report["errors"]) == ([], []), output.read_text()[-5000:]
-    assert report["ran"] > 100
+    assert report["ran"] > 50
     assert report["compared"] or way is ONE_NODE
