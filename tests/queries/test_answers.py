@@ -396,3 +396,14 @@ def test_rows_with_equal_sums_in_a_subquery_form_one_group(databases: Databases)
 def test_the_extremes_of_an_indexed_decimal_can_be_computed_with(databases: Databases) -> None:
     spread = models.Max("price") - models.Min("price")
     assert databases.same(lambda: rows(price=[D("0.10"), 3]).aggregate(v=spread), Entry).value == {"v": D("2.90")}
+
+
+@pytest.mark.parametrize("key", [2**63, -(2**63) - 1, 2**63 - 1, 1])
+def test_a_foreign_key_equals_no_integer_beyond_64_bits(databases: Databases, key: int) -> None:
+    node = model_of({"parent": models.ForeignKey("self", models.CASCADE, null=True)})
+
+    def counts() -> list[int]:
+        node.objects.create(id=1, parent_id=1)
+        return [node.objects.filter(parent_id=key).count(), node.objects.exclude(parent_id=key).count()]
+
+    databases.same(counts, node)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from django.core.exceptions import EmptyResultSet
 from django.db import ProgrammingError
 from django.db.models import DurationField, Max, Min
 from django.db.models.constants import OnConflict
@@ -69,6 +70,8 @@ class Translating(KnowingForms, Narrowing, plain_compiler.WithinLimits):
         """Return Django's SQL for a column that equals a value, without copying the column as Django does."""
         if hasattr(node, "as_sqlite") or node.bilateral_transforms:  # a library has added that
             return super(plain_compiler.WithinLimits, self).compile(node)
+        if type(node.rhs) is int and not -(2**63) <= node.rhs < 2**63:  # Django sees to that except for foreign keys
+            raise EmptyResultSet
         column, _ = self.compile(node.lhs)
         value, params = node.process_rhs(self, self.connection)
         return f"{column} = {value}", plain_compiler.Parameters(params)
