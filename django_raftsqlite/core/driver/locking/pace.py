@@ -20,7 +20,7 @@ QUIET_SECONDS = 0.02
 OVERHEAD_SHARE = 0.2
 """The share of its time that a long transaction may spend on replays and lock requests before it takes the lease."""
 LONE_OVERHEAD_SECONDS = 0.01
-"""The time beyond that share after which it does so if no other transaction takes row locks, not WAIT_SECONDS."""
+"""The time beyond that share after which it does so if it seems to be alone. In company, that is WAIT_SECONDS."""
 ESCALATED_FACTOR = 3
 """How many times as long a large statement takes at least if its rows are recorded."""
 _SECONDS_PER_LOCK = 0.00001  # The write lease does not save this part of a request, since it reports its locks too.
@@ -42,7 +42,7 @@ class JobPace:
         self._overhead = 0.0  # on views, beyond its share
         self._counted = monotonic()
         self._was_busy = False
-        self._has_company = True
+        self._has_company = False  # whether other writers take row locks, or have waited for it while it idled
 
     @property
     def wants_lease(self) -> bool:
@@ -51,7 +51,7 @@ class JobPace:
 
     def asked(self, seconds: float, locks: int, *, has_company: bool) -> None:
         """Record how long a statement on a view took to get its ``locks``, and whether others take row locks too."""
-        self._has_company = has_company
+        self._has_company |= has_company
         self.replayed_on_view(min(max(seconds - locks * _SECONDS_PER_LOCK, 0.0), _COUNTED_REQUEST_SECONDS))
 
     def replayed_on_view(self, seconds: float) -> None:
@@ -89,6 +89,7 @@ class JobPace:
         self._pause = min(seconds, _COUNTED_PAUSE_SECONDS)
         self._awaited_since = inf
         self._was_busy = is_busy or self._cost > WAIT_SECONDS
+        self._has_company |= not is_busy
         self._overhead = 0.0
 
     def replayed_under_lease(self, seconds: float) -> None:

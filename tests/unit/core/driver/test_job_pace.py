@@ -41,6 +41,14 @@ def test_a_job_wants_the_lease_sooner_while_nobody_else_takes_row_locks(monkeypa
     assert alone < 20 < 150 < among_others < 200
 
 
+def test_a_job_that_has_kept_a_writer_waiting_while_it_idled_is_not_alone(monkeypatch):
+    monkeypatch.setattr(pace, "monotonic", lambda: 0.0)
+    job = pace.JobPace()
+    job.paused(0.001, is_busy=False)
+    job.asked(0.02, 1, has_company=False)
+    assert not job.wants_lease
+
+
 def test_a_job_whose_requests_are_slow_only_by_their_many_locks_needs_no_lease(monkeypatch):
     assert statements_until_the_lease(monkeypatch, request=0.004, work=0.008, locks=500, has_company=False) == 1000
 
