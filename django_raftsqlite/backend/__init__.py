@@ -9,7 +9,6 @@
 - ``consistency`` has the read levels, ``tokens`` the sessions' tokens, and ``retrying`` repeats a transaction.
 - ``locking_subqueries`` takes the row locks that a write's subquery asks for.
 - ``raw_refusal`` has the error for raw SQL that SQLite would compute in another way, and the comment that allows it.
-- ``authorship`` tells Django's own code, whose SQL is known, from that of projects and libraries.
 - ``cached_tables`` finds the writes of batches and of the HTTP API that django-cachalot would miss.
 - ``gateway`` is the services' only way to the core.
 """

@@ -11,7 +11,7 @@ from django.db.models.expressions import BaseExpression, Col, Ref, Star
 from django.db.models.lookups import PostgresOperatorLookup
 from django.db.models.sql.compiler import PositionRef
 
-from ..authorship import is_djangos
+from ...core.common.authorship import is_djangos
 from .containers import kind_of
 from .expressions import own_sql, own_text, search
 from .expressions.memo import memoized

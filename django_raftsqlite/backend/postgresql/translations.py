@@ -9,7 +9,7 @@ from typing import Any, Final, TypeAlias
 
 from django.db.models.expressions import Func, RawSQL, Subquery
 
-from ..authorship import is_djangos
+from ...core.common.authorship import is_djangos
 
 Sql: TypeAlias = tuple[str, Sequence[Any]]
 """SQL in Django's "format" style, and its parameters."""

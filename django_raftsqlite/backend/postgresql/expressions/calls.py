@@ -13,11 +13,11 @@ from django.core.exceptions import FieldError
 from django.db import connections, models
 from django.db.models.expressions import RawSQL
 
+from ....core.common.authorship import is_djangos
 from ....core.common.unhooked import UnhookedConnection
 from ....core.sqlite import forking
 from ....core.sqlite.determinism.functions import register
 from ....core.sqlite.text import masked
-from ...authorship import is_djangos
 from . import formulas
 
 _INTEGER: Final[Any] = models.IntegerField()

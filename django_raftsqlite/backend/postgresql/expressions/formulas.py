@@ -16,7 +16,7 @@ from django.db import models
 from django.db.models import functions
 from django.db.models.expressions import CombinedExpression
 
-from ...authorship import is_djangos
+from ....core.common.authorship import is_djangos
 
 _OPERATORS: Final[dict[type, str]] = {ast.Add: "+", ast.Sub: "-", ast.Mult: "*", ast.Div: "/", ast.Mod: "%%"}
 _FUNCTIONS: Final[dict[str, Any]] = {

@@ -17,8 +17,8 @@ from django.db.models.fields import json as keys
 from django.db.models.functions import Cast, Coalesce, JSONArray, JSONObject, NullIf
 from django.db.models.sql import Query
 
+from ....core.common.authorship import is_djangos
 from ....core.sqlite.text import masked
-from ...authorship import is_djangos
 from ...functions import json as jsonb
 from ..containers import computed, element_type, field_of, is_array, is_json, stored
 from ..translations import Sql, translates, writes_own_sql

@@ -8,7 +8,7 @@ from functools import lru_cache, partial
 from importlib import import_module
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from ...authorship import is_djangos
+from ....core.common.authorship import is_djangos
 from ...functions.search import queries
 from ...functions.unaccent import unaccent
 from ..containers import field_of, is_array, is_json

@@ -12,7 +12,7 @@ from typing import Final
 from django.db.backends.utils import CursorWrapper
 from django.db.models.sql import compiler
 
-from ...authorship import is_djangos_module
+from ....core.common.authorship import is_djangos_module
 
 _COMPILERS: Final = vars(compiler)
 _DISPATCH: Final = CursorWrapper._execute_with_wrappers.__code__  # type: ignore[attr-defined]

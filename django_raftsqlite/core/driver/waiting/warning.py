@@ -11,6 +11,7 @@ from functools import cache, lru_cache
 from types import FrameType
 from typing import Any
 
+from ...common.authorship import is_djangos_module
 from ...exceptions import OperationalError
 from ...node.api import Node
 from ...sqlite.text import shortened, without_literals
@@ -19,7 +20,7 @@ logger = logging.getLogger("django_raftsqlite.statements")
 
 WARN_AFTER_SECONDS = 1.0
 
-_FRAMEWORKS = sys.stdlib_module_names | {"django", "django_raftsqlite", "asgiref"}
+_FRAMEWORKS = sys.stdlib_module_names | {"django_raftsqlite", "asgiref"}
 
 
 def caller() -> str:
@@ -52,7 +53,7 @@ def _frames() -> Iterator[FrameType]:
 
 @lru_cache(maxsize=4096)
 def _is_framework(module: str | None) -> bool:
-    return str(module).partition(".")[0] in _FRAMEWORKS
+    return is_djangos_module(module) or str(module).partition(".")[0] in _FRAMEWORKS
 
 
 @cache

@@ -195,3 +195,9 @@ def test_the_warning_names_the_line_that_awaits_a_write():
     awaiting = threading.Event()
     with ThreadPoolExecutor(1, initializer=awaiting.wait, initargs=[scaled(10)]) as pool:
         assert asyncio.run(view()) == f"{__file__}:{chore.__code__.co_firstlineno + 1}"
+
+
+def test_the_warning_names_the_line_of_code_that_djangos_shell_runs():
+    names = {"__name__": "django.core.management.commands.shell", "caller": warning.caller}
+    exec("\nplace = (lambda: caller())()", names)
+    assert names["place"] == "<string>:2"
