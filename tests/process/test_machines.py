@@ -177,7 +177,8 @@ def test_a_follower_that_is_added_later_is_founded_by_the_machines_that_are_ther
     one.raft("remove", two.address)
 
     ready = (
-        "from django_raftsqlite.status import *; print([why_not_ready(a, Demands(leader=True)) for a in aliases()])"
+        "from django_raftsqlite.status import Demands, why_not_ready\n"
+        "print([why_not_ready(alias, Demands(leader=True)) for alias in ('default', 'cache')])"
     )
     for machine in (one, three, four):
         machine.stop()
