@@ -98,7 +98,9 @@ for line in sys.stdin:
     except Exception:
         print(json.dumps([False, traceback.format_exc()]), flush=True)
 """
-ALONE = "del DATABASES['cache'], DATABASES['files'], CACHES; STORAGES['default'] = STORAGES['backups']\n"
+ALONE = """del DATABASES['cache'], DATABASES['files'], CACHES
+STORAGES['default'] = {'BACKEND': 'django.core.files.storage.InMemoryStorage'}
+"""
 """The settings that leave a site with only one database."""
 
 

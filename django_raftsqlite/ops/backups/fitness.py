@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -26,22 +27,25 @@ def why_unfit(storage: Storage) -> str | None:
 
 
 def _is_in_served_folder(storage: Storage) -> bool:
-    """Return whether the files lie below ``MEDIA_ROOT``, which is the default location, or ``STATIC_ROOT``."""
+    """Return whether the files lie below ``MEDIA_ROOT``, ``STATIC_ROOT``, or a served storage's own location."""
     if not isinstance(storage, FileSystemStorage):
         return False
-    roots = filter(None, (settings.MEDIA_ROOT, settings.STATIC_ROOT))
+    own = (each.base_location for each in _served_storages() if isinstance(each, FileSystemStorage))
+    roots = filter(None, (settings.MEDIA_ROOT, settings.STATIC_ROOT, *own))
     return any(Path(storage.location).resolve().is_relative_to(Path(root).resolve()) for root in roots)
 
 
 def _is_in_served_bucket(storage: Storage) -> bool:
     """Return whether the files share a bucket with uploads or static files. Its policy cannot be seen from here."""
+    return bool(bucket := _bucket(storage)) and bucket in map(_bucket, _served_storages())
+
+
+def _served_storages() -> Iterator[Storage]:
     for alias in ("default", "staticfiles"):
         try:
-            if (bucket := _bucket(storage)) and bucket == _bucket(storages[alias]):
-                return True
+            yield storages[alias]
         except Exception as error:  # a fault in another storage must not stop a backup
             raise_if_interruption(error, foreign=True)
-    return False
 
 
 def _bucket(storage: Any) -> str | None:

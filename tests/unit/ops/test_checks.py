@@ -78,13 +78,15 @@ def test_a_file_on_the_network_is_not_opened_even_through_a_link(
         ({"BACKEND": LOCAL}, "visitors could download"),
         ({"BACKEND": LOCAL, "OPTIONS": {"location": "static/../static/backups"}}, "visitors could download"),
         ({"BACKEND": "django_raftsqlite.storage.GroupStorage"}, "lost together with the machines"),
+        ({"BACKEND": LOCAL, "OPTIONS": {"location": "uploads/backups"}}, "visitors could download"),
         ({"BACKEND": LOCAL, "OPTIONS": {"location": "media-backups"}}, None),
     ],
 )
 def test_a_storage_of_backups_that_is_served_or_in_the_cluster_is_an_error(
     tmp_path: Path, backups: dict[str, Any], said: str | None
 ) -> None:
-    with override_settings(MEDIA_ROOT="media", STATIC_ROOT="static", STORAGES={"backups": backups}):
+    storages = {"default": {"BACKEND": LOCAL, "OPTIONS": {"location": "uploads"}}, "backups": backups}
+    with override_settings(MEDIA_ROOT="media", STATIC_ROOT="static", STORAGES=storages):
         node = configure("default", settings(tmp_path, archive={"storage": "backups"})).node
         found = [(each.id, said in each.msg) for each in node_checks.of_backup_storage("default", node)]
     assert found == [("raftsqlite.E074", True)] * bool(said)
