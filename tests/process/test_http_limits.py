@@ -13,6 +13,7 @@ import psutil
 import pytest
 
 from django_raftsqlite.http.limits import THREADS
+from tests.support.deadlines import scaled
 from tests.support.http_server import HTTPServer
 
 from .cluster import wait_until
@@ -88,7 +89,7 @@ def test_no_statement_takes_a_node_down(new_cluster: NewCluster) -> None:
         watcher.start()
         try:
             for path, sql, words in EXPENSIVE:
-                seconds = 2 if words and "interrupted" in words else 10
+                seconds = 2 if words and "interrupted" in words else round(scaled(10))
                 status, answer = leader.ask(f"/db/{path}{'&' if '?' in path else '?'}db_timeout={seconds}s", sql)
                 error = answer.get("error") or answer["results"][0].get("error")
                 assert status == 200
