@@ -8,7 +8,7 @@ from django.conf import settings
 folder = sys.argv[1]
 storage = {"BACKEND": "django.core.files.storage.FileSystemStorage", "OPTIONS": {"location": folder + "/storage"}}
 settings.configure(SECRET_KEY="x" * 50, USE_TZ=True, INSTALLED_APPS=["django_raftsqlite"],
-    STORAGES={"default": storage, "staticfiles": storage, "backups": storage},
+    STORAGES={"backups": storage},
     DATABASES={"default": {"ENGINE": "django_raftsqlite", "NAME": folder + "/db.sqlite3",
         "OPTIONS": {"archive": {"storage": "backups", "interval": 0.2}}}})
 django.setup()
