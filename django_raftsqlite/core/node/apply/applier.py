@@ -794,7 +794,6 @@ class Applier:
             self._listener.on_verify(verification, index)
         self._listener.settle(outcomes)
         self.on_publish()
-        machine.file.watch.record_pages()
 
     def _until_it_works(self, index: int, term: int, payload: bytes, aborts: Mapping[int, Abort]) -> Outcomes:
         apply = partial(self._machine.apply, aborts=aborts) if aborts else self._machine.apply

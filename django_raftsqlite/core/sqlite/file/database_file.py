@@ -52,11 +52,7 @@ class DatabaseFile:
             create(self.connection)
             self.watch = Watch(self.connection, self._report_identity)
             self.wal = WriteAheadLog(
-                self.connection,
-                durable=self._durable,
-                written=self.note_written_back,
-                on_commit=self.watch.committed,
-                before_checkpoint=self.watch.record_pages,
+                self.connection, durable=self._durable, written=self.note_written_back, on_commit=self.watch.committed
             )
             self.layout = layout_of(self.connection)
         except BaseException:

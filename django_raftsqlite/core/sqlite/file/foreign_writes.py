@@ -31,7 +31,6 @@ class Watch:
         self._opened = [os.fstat(file.descriptor) for file in opened]
         self.wal_bytes = self._opened[1].st_size
         self.unsure = False
-        self._has_new_pages = False
         self.note()
         self._commits = self._noted.commits
 
@@ -40,16 +39,10 @@ class Watch:
         self._commits = self.checksums.read_index().commits
 
     def committed(self) -> None:
-        """Count a commit of this connection."""
+        """Count a commit of this connection, and record its pages."""
         self._commits = (self._commits + 1) % 2**32
-        self._has_new_pages = True
-
-    def record_pages(self) -> None:
-        """Record the pages of the last commit. Its author need not wait for that, but a checkpoint must."""
-        if self._has_new_pages:
-            self._has_new_pages = False
-            with suppress(OSError):  # the next call begins anew
-                self.checksums.follow()
+        with suppress(OSError):  # the next call begins anew
+            self.checksums.follow()
 
     def note(self) -> None:
         """Record the main file's size and time after this node's own checkpoint, to save a comparison."""
@@ -72,7 +65,6 @@ class Watch:
 
         Without ``thorough``, raise it instead of reading the main file.
         """
-        self.record_pages()
         try:
             main, wal, _ = found = [*map(os.stat, self._paths)]
         except OSError as error:

@@ -111,8 +111,7 @@ class WriteAheadLog:
     error message, and checkpoints and :meth:`sync` fail until :meth:`repair` has rewritten the whole WAL.
 
     SQLite's automatic checkpoints discard errors, so :meth:`committed` runs the checkpoints instead. ``written`` is
-    called whenever the main file may have changed, ``before_checkpoint`` before that, and ``on_commit`` after each
-    commit of this connection.
+    called whenever the main file may have changed, and ``on_commit`` after each commit of this connection.
 
     Any thread may use :meth:`sync` and ``size``. Everything else belongs to the connection's thread.
     """
@@ -124,7 +123,6 @@ class WriteAheadLog:
         durable: bool,
         written: Callable[[], object],
         on_commit: Callable[[], object],
-        before_checkpoint: Callable[[], object],
     ) -> None:
         self._connection = connection
         self._database = connection.filename
@@ -132,7 +130,6 @@ class WriteAheadLog:
         self._durable = durable
         self._written = written
         self._on_commit = on_commit
-        self._before_checkpoint = before_checkpoint
         self._pages = 0
         self._frame_bytes: int = _FRAME_BYTES + connection.pragma("page_size")
         self._syncing = threading.Lock()
@@ -211,7 +208,6 @@ class WriteAheadLog:
         with self._writing_back:
             if self.lost is not None:
                 raise self._lost_write()
-            self._before_checkpoint()
             try:
                 yield
             except apsw.IOError as error:
