@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -30,20 +30,21 @@ def _is_in_served_folder(storage: Storage) -> bool:
     """Return whether the files lie below ``MEDIA_ROOT``, ``STATIC_ROOT``, or a served storage's own location."""
     if not isinstance(storage, FileSystemStorage):
         return False
-    own = (each.base_location for each in _served_storages() if isinstance(each, FileSystemStorage))
+    own = _served_places(lambda each: each.base_location if isinstance(each, FileSystemStorage) else None)
     roots = filter(None, (settings.MEDIA_ROOT, settings.STATIC_ROOT, *own))
     return any(Path(storage.location).resolve().is_relative_to(Path(root).resolve()) for root in roots)
 
 
 def _is_in_served_bucket(storage: Storage) -> bool:
     """Return whether the files share a bucket with uploads or static files. Its policy cannot be seen from here."""
-    return bool(bucket := _bucket(storage)) and bucket in map(_bucket, _served_storages())
+    return bool(bucket := _bucket(storage)) and bucket in _served_places(_bucket)
 
 
-def _served_storages() -> Iterator[Storage]:
+def _served_places(place_of: Callable[[Storage], Any]) -> Iterator[Any]:
+    """Yield the folders or buckets of the storages whose files are served."""
     for alias in ("default", "staticfiles"):
         try:
-            yield storages[alias]
+            yield place_of(storages[alias])
         except Exception as error:  # a fault in another storage must not stop a backup
             raise_if_interruption(error, foreign=True)
 
