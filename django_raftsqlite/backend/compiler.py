@@ -17,6 +17,8 @@ from django.db.models.sql import compiler
 from django.db.models.sql.where import WhereNode
 from django.db.transaction import TransactionManagementError
 
+from ..core.common.authorship import is_djangos
+
 __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInsertCompiler", "SQLUpdateCompiler"]
 
 _LONGEST_CHAIN: Final = 64
@@ -54,7 +56,8 @@ class WithinLimits(compiler.SQLCompiler):
 
     def get_converters(self, expressions: Any) -> Any:
         # Django skips None, but for any other column it asks the field and each class of the operations.
-        if self.connection.ops.get_db_converters.__module__.startswith(("django.", "django_raftsqlite.")):
+        method = self.connection.ops.get_db_converters
+        if method.__module__.startswith("django_raftsqlite.") or is_djangos(method):
             expressions = [None if _needs_no_converter(each) else each for each in expressions]
         return super().get_converters(expressions)
 

@@ -13,6 +13,8 @@ import apsw
 from django.db import NotSupportedError, ProgrammingError
 from django.db.migrations import Migration, RunPython, RunSQL, SeparateDatabaseAndState
 
+from ...core.common.authorship import is_djangos
+
 OPTION = "skip_postgresql_sql"
 
 _OLD = f"""\
@@ -90,7 +92,7 @@ def advice_for(error: BaseException) -> str | None:
             editor = frame.f_locals.get("schema_editor")
             raw = isinstance(operation, RunPython | RunSQL | SeparateDatabaseAndState)
             if raw or "syntax error" in str(error) or "unrecognized token" in str(error):
-                raw = raw or not type(operation).__module__.startswith("django.")
+                raw = raw or not is_djangos(type(operation))
                 can_skip = getattr(editor, "skips_foreign_sql", False)
                 advice = (_OLD + _NEW if can_skip else _RAW) if raw else _DECLARED
                 advice = advice.format(file=file_of(migration), migration=migration)

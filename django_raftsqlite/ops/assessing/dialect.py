@@ -20,6 +20,7 @@ from ...backend.functions import everyday
 from ...backend.postgresql.raw.entry import is_sqlites
 from ...backend.postgresql.raw.review import Review
 from ...backend.raw_refusal import MARK, RefusedSql, is_marked
+from ...core.common.authorship import is_djangos
 from ...core.common.unhooked import UnhookedConnection
 from ...core.exceptions import ProgrammingError
 from ...core.sqlite import text as sql_text
@@ -374,7 +375,7 @@ def _instead_of(function: str) -> str:
     djangos = [
         each.__name__
         for each in expression_classes()
-        if each.__module__.startswith("django.")
+        if is_djangos(each)
         and not each.__module__.endswith(".statistics")
         and function in {str(vars(each).get("function")).lower(), each.__name__.lower()}
     ]

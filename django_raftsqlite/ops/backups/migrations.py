@@ -8,6 +8,8 @@ from django.db import connections, migrations
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.recorder import MigrationRecorder
 
+from ...core.common.authorship import is_djangos
+
 _HARMLESS = ("AddField", "CreateModel", "Index", "Constraint", "Together", "Options", "Managers", "Comment")
 """How the names of Django's operations end that change no stored value. The database checks new constraints."""
 
@@ -35,7 +37,7 @@ def migrations_between(past: str, live: str) -> tuple[list[str], dict[tuple[str,
 
 def _is_harmless(operation: Any, loader: MigrationLoader, key: tuple[str, str]) -> bool:
     if type(operation) is not migrations.AlterField:
-        is_harmless = operation.__module__.startswith("django.") and type(operation).__name__.endswith(_HARMLESS)
+        is_harmless = is_djangos(type(operation)) and type(operation).__name__.endswith(_HARMLESS)
         return is_harmless or getattr(operation, "code", None) is migrations.RunPython.noop
     model = loader.project_state(key, at_end=False).models.get((key[0], operation.model_name_lower))
     if model is None or operation.name not in model.fields:

@@ -11,12 +11,14 @@ from typing import Any
 import pytest
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
+from django.core.files.storage import FileSystemStorage, InMemoryStorage, Storage
 from django.db import connections
 from django.test import override_settings
 
 from django_raftsqlite.backend.configuration import configure
 from django_raftsqlite.core.common import disks
 from django_raftsqlite.core.sqlite import free_space
+from django_raftsqlite.ops.backups.fitness import why_unfit
 from django_raftsqlite.ops.checks import node as node_checks
 from django_raftsqlite.ops.checks import settings as settings_checks
 from django_raftsqlite.ops.validation import check_alias, check_deployment, check_group, check_settings
@@ -90,6 +92,25 @@ def test_a_storage_of_backups_that_is_served_or_in_the_cluster_is_an_error(
         node = configure("default", settings(tmp_path, archive={"storage": "backups"})).node
         found = [(each.id, said in each.msg) for each in node_checks.of_backup_storage("default", node)]
     assert found == [("raftsqlite.E074", True)] * bool(said)
+
+
+class StorageWithoutLocation(FileSystemStorage):
+    @property
+    def base_location(self) -> str:
+        raise RuntimeError("no tenant is active")
+
+    bucket_name = base_location
+
+
+class Bucket(InMemoryStorage):
+    bucket_name = "backups"
+
+
+@pytest.mark.parametrize("backups", [FileSystemStorage("backups"), Bucket()], ids=["folder", "bucket"])
+@pytest.mark.parametrize("served", [f"{__name__}.StorageWithoutLocation", "no.such.Storage"])
+def test_a_fault_in_a_served_storage_stops_no_backup(served: str, backups: Storage) -> None:
+    with override_settings(MEDIA_ROOT="media", STORAGES={"default": {"BACKEND": served}}):
+        assert why_unfit(backups) is None
 
 
 def test_a_system_that_tells_no_mounts_is_no_fault(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
