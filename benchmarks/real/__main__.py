@@ -50,7 +50,8 @@ class Site:
     def __init__(self, name: str, parent: Path, kept: Path, stack: ExitStack) -> None:
         self.name, self._parent, self._stack = name, parent, stack
         self._setup = name.removesuffix(RELEASED)
-        folder, filled = Path(tempfile.mkdtemp(dir=parent)), kept / self._setup
+        folder = Path(tempfile.mkdtemp(dir=parent))
+        filled = kept / name  # a release cannot open what a later one has written
         if filled.exists():
             shutil.copytree(filled, folder, dirs_exist_ok=True)
         elif self._start(folder, "django", "shell", "-c", FILL_REAL).wait():
