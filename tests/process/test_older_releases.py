@@ -294,6 +294,33 @@ def test_stored_orders_of_text_serve_and_are_restored_from_the_archive(unpack, m
 PROTOCOL = "SELECT version FROM _raftsqlite_protocol"
 
 
+def test_an_archive_is_restored_across_the_entry_that_rebuilds_computed_indexes(unpack) -> None:
+    folder = unpack("format12", "upgraded")
+    last = max(parse_name(path.name) for path in folder.rglob("*.entries.gz")).last
+    restore = ["raft", "restore", "--storage", "backups", "--to-index", str(last), "--yes"]
+    for commands in ([], [restore]):
+        lines = run_site(
+            PRESENT, folder, commands, ["SELECT title FROM book INDEXED BY folded ORDER BY lower(title)"]
+        )
+        assert [title for (title,) in json.loads(lines[-1])] == EXPECTED["format12"]["upgraded"] == ["brook", "River"]
+
+
+def test_a_stored_cache_opens_and_no_restore_passes_over_a_listed_edit(unpack) -> None:
+    folder, expected = unpack("format12", "edited"), EXPECTED["format12"]["edited"]
+    with RunningStore(folder / "site", directory(folder / "storage")) as site:
+        assert site("photos()") == expected["photos"]
+        assert site("from django.core.cache import cache", "cache.get_many(['set', 'added'])") == {
+            "set": 1,
+            "added": 2,
+        }
+        assert "another program" in site.raft(f"restore --to {expected['without_backup']} --yes", status=1)
+    shutil.rmtree(folder / "site")
+    with RunningStore(folder / "site", directory(folder / "storage")) as site:
+        assert "another program" in site.raft(f"restore --to {expected['without_backup']}", status=1)
+        site.raft("restore")
+        assert site("photos()") == expected["photos"]
+
+
 @pytest.mark.parametrize("latecomer", [PREVIOUS, PRESENT], ids=["previous", "present"])
 def test_a_majority_of_a_stopped_group_writes_under_the_protocol_that_the_absent_member_may_speak(
     latecomer: Path, unpack: Callable[[str, str], Path], start: Callable[..., Node]
