@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 from functools import lru_cache
-from itertools import dropwhile, islice, takewhile
 from types import CodeType, FrameType
 from typing import Final
 
@@ -20,7 +19,7 @@ _PASSING_ON: Final = frozenset(("execute", "executemany", "_record"))
 """The methods of cursors' wrappers and of schema editors, which only pass a statement on."""
 _FOR_PROJECTS: Final = frozenset(("django.db.models.sql.query", "django.db.migrations.operations.special"))
 """The modules that run a project's SQL: that of ``raw()`` and that of ``RunSQL``."""
-_MOST_WRAPPERS: Final = 16
+_MOST_WRAPPERS: Final = 15
 _USUAL_DEPTH: Final = 5
 """How many frames lie between :func:`is_raw` and a compiler, if nothing wraps Django's cursor."""
 
@@ -40,16 +39,30 @@ def _is_compiler(frame: FrameType) -> bool:
 
 
 def _is_from_project(caller: FrameType) -> bool:
-    beyond = islice(dropwhile(lambda each: each.f_code is not _DISPATCH, _outwards(caller)), 1, _MOST_WRAPPERS)
-    # A wrapper may run a statement of its own, within the ORM's.
-    frames = list(takewhile(lambda each: each.f_code is not _DISPATCH, beyond)) or [caller]
-    if any(map(_is_compiler, frames)):
+    author = _author_beyond_wrappers(caller)
+    if _is_compiler(author):
         return False
-    author = next((each for each in frames if each.f_code.co_name not in _PASSING_ON), caller)
     module = str(author.f_globals.get("__name__"))
     if is_djangos_module(module) or module.startswith("django_raftsqlite."):
         return module in _FOR_PROJECTS
     return not _chooses_by_vendor(author.f_code)
+
+
+def _author_beyond_wrappers(caller: FrameType) -> FrameType:
+    """Return the compiler that has called Django's cursor, or else the first frame that does more than pass on."""
+    frame: FrameType | None = caller
+    while frame is not None and frame.f_code is not _DISPATCH:
+        frame = frame.f_back
+    author = None
+    for _ in range(_MOST_WRAPPERS):
+        frame = frame and frame.f_back
+        if frame is None or frame.f_code is _DISPATCH:  # a wrapper may run a statement of its own, within the ORM's
+            break
+        if _is_compiler(frame):
+            return frame
+        if author is None and frame.f_code.co_name not in _PASSING_ON:
+            author = frame
+    return author or caller
 
 
 def is_within_as_sqlite() -> bool:
