@@ -88,18 +88,28 @@ def _other_orders(ours: Trace, order: Order, last: int) -> Iterator[Order]:
 
 
 def _with_a_later_write(ours: Trace, order: Order, last: int) -> Iterator[Order]:
-    """Yield the orders in which an uncommitted write follows the INSERT at ``last``, which was waiting before it.
+    """Yield the orders in which uncommitted writes follow the INSERT at ``last``, which was waiting before them.
 
-    As the manual says, such an INSERT does not wait for ever new writers of the row with which it collides.
+    As the manual says, such an INSERT does not wait for ever new writers of the row with which it collides. Another
+    of its rows may go to a rival, which the same step has woken.
     """
     end, waiter, _ = order[last]
+    woken = (each for each in order[:last] if each.place == end and each.ends)
+    rivals = {each for each in woken if ours.steps[end].reports[each.client].in_transaction}
     for old in range(last - 1, -1, -1) if ours.steps[end].running[waiter].startswith("INSERT") else ():
         place, name, _ = order[old]
         if name == waiter or waiter not in ours.steps[place].running:
             return
         own = [each for each in order[old:last] if each[1] == name]
         if all(ours.steps[step].reports[name].in_transaction for step, _, ends in own if ends):
-            yield [*(each for each in order[: last + 1] if each not in own), *own, *order[last + 1 :]]
+            yield _postponed(order, last, set(own))
+            if order[old].ends and rivals.difference(own):
+                yield _postponed(order, last, rivals.union(own))
+
+
+def _postponed(order: Order, last: int, events: set[Event]) -> Order:
+    """Return an order in which some events follow the one at ``last``."""
+    return [*sorted(order[: last + 1], key=events.__contains__), *order[last + 1 :]]
 
 
 def _repeat(ours: Trace, postgresql: Postgresql, seed: int, order: Order) -> tuple[int, str]:
