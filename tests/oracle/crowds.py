@@ -16,8 +16,8 @@ from .differences import Unexplained
 from .imitations import Imitation, fills_a_limit
 from .schedules import Trace
 
-ATTEMPTS = 40
-"""The orders that are tried at a difference. Each is legal, since it swaps only statements that overlapped."""
+LIKELY_ORDERS = 40
+"""The orders that are tried first at a difference. Each is legal, since it swaps only statements that overlapped."""
 IMITATIONS = (
     Imitation.DEADLOCK_ENDS_ALL,
     Imitation.ORPHAN_FAILS_AT_ONCE,
@@ -43,9 +43,8 @@ def compare_crowd(ours: Trace, postgresql: Postgresql, seed: int) -> list[str]:
     agreed, difference = _repeat(ours, postgresql, seed, order)
     while difference:
         last = min(agreed, len(order) - 1)
-        for other in chain(
-            islice(_other_orders(ours, order, last), ATTEMPTS), _with_a_later_write(ours, order, last)
-        ):
+        swaps = _other_orders(ours, order, last)
+        for other in chain(islice(swaps, LIKELY_ORDERS), _with_a_later_write(ours, order, last), swaps):
             if (found := _repeat(ours, postgresql, seed, other))[0] > agreed:
                 order, (agreed, difference) = other, found
                 break
@@ -77,7 +76,8 @@ def _order_by_the_clock(ours: Trace) -> Order:
 
 def _other_orders(ours: Trace, order: Order, last: int) -> Iterator[Order]:
     """Yield the orders in which one statement has moved within its step, beginning with the one at ``last``."""
-    own = [old for old in range(last, -1, -1) if order[old][1] == order[last][1]][:2]  # an answer may come late
+    # An answer comes only at the end of an operation, and a delete has five statements.
+    own = [old for old in range(last, -1, -1) if order[old].client == order[last].client][:5]
     # A subquery reads rows without a lock, before the statement gets its own. So it may miss a COMMIT of its step
     # that the clock puts first. PostgreSQL's statement would miss that too, since its snapshot is older still.
     racing = [old for old in range(last, -1, -1) if "(SELECT" in ours.steps[order[old][0]].running[order[old][1]]]
