@@ -433,8 +433,12 @@ class CursorWrapper(dbapi.Cursor):
         sql, values = driver_style(query, params)
         if wrapper is not None and locks_in_subquery(self.connection, sql):
             sql, values = with_locked_rows(wrapper, sql, values, super().execute)
-        super().execute(sql, values)
-        check_read(wrapper, query)
+        try:
+            super().execute(sql, values)
+            check_read(wrapper, query)
+        except BaseException:
+            self._discard_rows()  # which would keep a snapshot, or come from a database of the other setup
+            raise
         return self
 
     def executemany(self, query: str, param_list: Iterable[Any]) -> CursorWrapper:

@@ -136,6 +136,18 @@ def test_a_first_table_from_raw_sql_gives_a_database_its_setup(site: Club) -> No
         site.execute("SELECT * FROM own")
 
 
+@once
+@pytest.mark.parametrize("rows", [1, 1000])
+def test_a_read_that_is_refused_for_its_setup_leaves_no_rows_in_its_cursor(site: Club, rows: int) -> None:
+    site.restart(on=True)
+    site.execute("CREATE TABLE own (a)", f"INSERT INTO own VALUES {', '.join(['(1)'] * rows)}")
+    site.restart(on=False)
+    with connection.cursor() as cursor:
+        with pytest.raises(OperationalError, match='made for "postgresql"'):
+            cursor.execute("SELECT * FROM own")
+        assert cursor.fetchall() == []
+
+
 def test_after_the_step_old_rows_are_found_and_all_constraints_hold(site: Club) -> None:
     fill_without_the_setting(site)
     mend(site)

@@ -148,11 +148,14 @@ class Cursor:
 
     def close(self) -> None:
         """Discard the unread rows. The cursor cannot be used again."""
+        self._discard_rows()
+        self._closed = True
+
+    def _discard_rows(self) -> None:
         if self._stream is not None and self.connection.unusable is None:
             with self.connection.lock:
                 self._reset()
         self._rows = iter(())
-        self._closed = True
 
     def setinputsizes(self, sizes: Any, /) -> None:
         """Do nothing, as PEP 249 allows."""
