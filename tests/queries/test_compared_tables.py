@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import re
 from collections.abc import Iterator
+from datetime import date
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -223,6 +224,22 @@ def test_a_changed_primary_key_is_mended(state: ProjectState, changes: list[Any]
     assert compared(state, operations).differences == []
     assert state.apps.get_model("queries", "Row").objects.create(code="c", log_id=1).pk
     assert sql("SELECT 0 + id, code FROM queries_row WHERE code < 'c' ORDER BY code") == [(1, "a"), (2, "b")]
+
+
+@pytest.mark.parametrize(
+    "rule",
+    [
+        check(note__gt=date(2020, 1, 2)),
+        ops.AddIndex("Row", models.Index(fields=["note"], condition=Q(note__gt=date(2020, 1, 2)), name="Rule")),
+    ],
+    ids=["check", "index"],
+)
+def test_a_missing_rule_may_have_a_constant_of_its_columns_new_type(state: ProjectState, rule: Any) -> None:
+    sql("DELETE FROM queries_row")
+    operations = [note(models.FloatField(null=True)), skipped(note(models.DateField(null=True)), rule)]
+    state = applied(state, *operations)
+    mend(state, compared(state, operations))
+    assert compared(state, operations).differences == []
 
 
 def test_all_advice_runs_and_each_stored_value_survives_it(databases: Databases) -> None:

@@ -10,6 +10,7 @@ from django.db.backends.utils import strip_quotes
 
 from ....core.sqlite.sql.create_table import Clause, ColumnClauses, clauses_of, columns_of, split
 from ....core.sqlite.text import folded, quoted, tokens
+from ...raw_refusal import MARK
 from ..declarations import without_stale
 from ..dropping import BY_DJANGO
 from ..rebuild import rebuild_script
@@ -36,7 +37,7 @@ class Comparison:
 
     def __init__(self, connection: Any, model: Any, history: Callable[[], History]) -> None:
         self.differences: list[str] = []
-        self.statements: list[str] = []
+        self._statements: list[str] = []
         self.notes: list[str] = []
         self.warnings: list[str] = []
         self._model = model
@@ -62,7 +63,13 @@ class Comparison:
         self._changed_columns = {name for name, column in self._columns.items() if column != before.get(name)}
         self._compare_rules(declared, self._as_mended(stored))
         if self._needs_rebuild:
-            self.statements += rebuild_script(editor, self._as_mended(stored))
+            self._statements += rebuild_script(editor, self._as_mended(stored))
+
+    @property
+    def statements(self) -> list[str]:
+        """The mending SQL. The PostgreSQL setup must not take it for a project's, which it may change or refuse."""
+        mark = f"{MARK} " if self._editor.connection.compatibility == "postgresql" else ""
+        return [mark + each for each in self._statements]
 
     def _declared(self) -> tuple[str, Table]:
         editor = self._editor
@@ -86,7 +93,7 @@ class Comparison:
     def _differ(self, sentence: str, *statements: str | None) -> None:
         """Record a difference. None stands for a statement that SQLite lacks."""
         self.differences.append(sentence)
-        self.statements += filter(None, statements)
+        self._statements += filter(None, statements)
         if None in statements:
             self._needs_rebuild = True
 
@@ -214,7 +221,7 @@ class Comparison:
         if self._editor.look_up(f"SELECT 1 FROM {quoted(self._name)} WHERE NOT ({kept}) LIMIT 1"):
             self._differ(f"{sentence} No SQL is given, since stored values would be lost.")
         elif self._may_mend(sentence, self._cause(column.name, follows_key=True), loss):
-            self.statements.append(self._alter(f"ADD CHECK ({kept})"))  # until the rebuild
+            self._statements.append(self._alter(f"ADD CHECK ({kept})"))  # until the rebuild
             return True
         return False
 
