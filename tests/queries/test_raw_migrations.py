@@ -200,6 +200,18 @@ def test_any_other_statement_on_a_sequence_fails_with_advice(state: ProjectState
         applied(state, ops.RunSQL(statement))
 
 
+def test_raw_sql_may_use_a_length_that_was_raised_in_place(databases: Databases, monkeypatch) -> None:
+    with as_default(databases.here), tables() as before:
+        state = applied(before, ops.AlterField("Log", "note", text(40, null=True)))
+        assert sql("SELECT type FROM pragma_table_info('queries_log') WHERE name = 'note'") == [("varchar(9)",)]
+        installed = state.apps.get_models()
+        monkeypatch.setattr("django.apps.apps.get_models", lambda **_: installed)
+        applied(state, ops.RunSQL([("UPDATE queries_log SET note = %s", ["x" * 40])]))
+        assert sql("SELECT length(note) FROM queries_log") == [(40,)]
+        with pytest.raises(DatabaseError, match=r"too long for type character varying\(40\)"):
+            applied(state, ops.RunSQL([("UPDATE queries_log SET note = %s", ["x" * 41])]))
+
+
 def test_no_statement_is_translated_outside_of_a_migration(state: ProjectState) -> None:
     with pytest.raises(OperationalError, match="no such table"):
         sql("SELECT last_value FROM queries_log_id_seq")

@@ -84,10 +84,18 @@ def stored_columns(connection: Any, table: str, definition: Definition, of_model
     found = {}
     for name, type_name, is_required, is_key, _ in definition:
         field = declared.get(name)
-        if field is None or str(field.db_type(connection)).lower() != type_name or field.null == bool(is_required):
-            field = _field(type_name, name=name, null=not (is_required or is_key), primary_key=bool(is_key))
+        models_type = str(field and field.db_type(connection)).lower()
+        present = _longer_varchar(type_name, models_type)
+        if field is None or models_type != present or field.null == bool(is_required):
+            field = _field(present, name=name, null=not (is_required or is_key), primary_key=bool(is_key))
         found[name] = field
     return found or {name: models.Field(name=name, null=True) for name in declared}
+
+
+def _longer_varchar(stored: str, declared: str) -> str:
+    """Return the stored type, or the model's longer `varchar`. A change in place leaves the stored length."""
+    old, new = (re.fullmatch(r"varchar\((\d+)\)", each) for each in (stored, declared))
+    return declared if old and new and int(new[1]) > int(old[1]) else stored
 
 
 def _field(type_name: str, **options: Any) -> Any:
