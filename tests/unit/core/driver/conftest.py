@@ -22,6 +22,12 @@ def config(tmp_path: Path) -> NodeConfig:
     )
 
 
+@pytest.fixture(autouse=True)
+def _no_earlier_classifications(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A statement that once had a trigger keeps its dry run for the life of the process, in any database."""
+    monkeypatch.setattr("django_raftsqlite.core.sqlite.determinism.connections._shared_classifications", {})
+
+
 @pytest.fixture
 def node(config: NodeConfig) -> Iterator[DirectNode]:
     node = DirectNode(config)
