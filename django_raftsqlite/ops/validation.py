@@ -42,7 +42,7 @@ class DatabaseValidation(BaseDatabaseValidation):
     def check(self, **kwargs: Any) -> Messages:
         alias = self.connection.alias
         settings_dict = self.connection.settings_dict
-        found = super().check(**kwargs) + check_alias(alias, settings_dict) + check_group(alias, settings_dict)
+        found = super().check(**kwargs) + check_group(alias, settings_dict)
         configuration = _configured(alias, settings_dict)
         if configuration is not None:
             found += node.of_backup_key(alias, configuration.node)
@@ -64,20 +64,20 @@ def register_checks() -> None:
 
 
 def check_settings(
-    databases: Sequence[str] | None = None,
-    **kwargs: Any,  # noqa: ARG001 - Django's signature
+    databases: Sequence[str] | None = None,  # noqa: ARG001 - Django's signature
+    **kwargs: Any,  # noqa: ARG001
 ) -> Messages:
-    """The checks of ``manage.py check`` for aliases that Django's own database check leaves out, and between aliases.
+    """The checks of ``manage.py check`` for each alias, and between aliases.
 
-    They look only at settings and files, and open no node.
+    They look only at settings and files, and open no node. They cannot leave the aliases in ``databases`` to the
+    database checks, because Django 6.1 names all aliases there even if it does not run those checks.
     """
     configurations = _configurations()
     found: Messages = [*packages.of_project(configurations)]
     if packages.breaks_routers(configurations):
         return found
     for alias in aliases_and_mirrors():
-        if alias not in (databases or ()):
-            found += check_alias(alias, connections.settings[alias])
+        found += check_alias(alias, connections.settings[alias])
     found += settings.of_all(configurations)
     found += libraries.of_project(configurations)
     found += moving.of_aliases(configurations)

@@ -86,20 +86,20 @@ def test_a_timeout_shorter_than_an_election_is_warned_about(tmp_path: Path) -> N
 
 
 def test_each_alias_is_checked_once_by_manage_py_check(monkeypatch: Any, tmp_path: Path) -> None:
-    """Django's own database check does those named with --database, ours the others."""
+    """Without --database, Django 6.1 names all aliases, but runs no database check."""
     wrong = settings(tmp_path, host=3)
     monkeypatch.setitem(connections.settings, "wrong", wrong)
     monkeypatch.setitem(connections.settings, "foreign", {**wrong, "ENGINE": "django.db.backends.sqlite3"})
     assert ids(check_settings()) == ["raftsqlite.E005"]
     assert ids(check_settings(databases=["default"])) == ["raftsqlite.E005"]
-    assert check_settings(databases=["wrong"]) == []
+    assert ids(check_settings(databases=["default", "wrong"])) == ["raftsqlite.E005"]
     assert check_settings in checks.registry.registry.registered_checks
 
 
-def test_the_connections_own_check_runs_them_too(monkeypatch: Any) -> None:
+def test_the_connections_own_check_asks_the_node_and_repeats_no_check_of_the_settings(monkeypatch: Any) -> None:
     monkeypatch.setattr(validation, "check_alias", lambda alias, settings_dict: [alias])
     monkeypatch.setattr(validation, "check_group", lambda alias, settings_dict: [f"{alias}'s group"])
-    assert connection.validation.check() == ["default", "default's group"]
+    assert connection.validation.check() == ["default's group"]
 
 
 def test_the_application_is_optional(tmp_path: Path) -> None:
