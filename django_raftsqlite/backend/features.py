@@ -11,6 +11,8 @@ from django.utils.functional import cached_property
 
 __all__ = ["DatabaseFeatures"]
 
+_AVOIDED_LOSS = "The test expects a loss that is avoided here: of microseconds, or of a text that is no number"
+
 
 class DatabaseFeatures(SQLiteDatabaseFeatures):
     """The flags that differ from Django's, because of replication or APSW's version of SQLite."""
@@ -47,7 +49,7 @@ class DatabaseFeatures(SQLiteDatabaseFeatures):
         # Added by Django when the standard library's SQLite is older than 3.47.
         skips.pop("SQLite does not parse escaped double quotes in the JSON path notation", None)
         skips |= {
-            "The test expects a loss that is avoided here: of microseconds, or of a text that is no number": {
+            _AVOIDED_LOSS: {
                 "db_functions.comparison.test_cast.CastTests.test_cast_from_db_datetime_to_time",
                 "expressions.tests.IterableLookupInnerExpressionsTests."
                 "test_expressions_not_introduce_sql_injection_via_untrusted_string_inclusion",
@@ -67,10 +69,8 @@ class DatabaseFeatures(SQLiteDatabaseFeatures):
             "That there are JSON fields is known, and not tried out with a query that may fail": {
                 "backends.sqlite.test_features.FeaturesTests.test_supports_json_field_operational_error",
             },
-            "The test patches the shell of Django's own backend": {
+            "The shell runs in this process, so no program can fail or be missing": {
                 "dbshell.test_sqlite.SqliteDbshellCommandTestCase.test_non_zero_exit_status_when_path_to_db_is_path",
-            },
-            "The shell runs in this process, so no program can be missing": {
                 "dbshell.tests.DbshellCommandTestCase.test_command_missing",
             },
             "A test database is a file, copied the same way however a worker was started": {
@@ -83,6 +83,8 @@ class DatabaseFeatures(SQLiteDatabaseFeatures):
                 "delete_regress.tests.DeleteLockingTest.test_concurrent_delete",
             }
         if django.VERSION >= (6, 0):
+            if self.connection.compatibility == "sqlite":  # the schema's Now() has only three digits after the point
+                skips[_AVOIDED_LOSS].add("bulk_create.tests.BulkCreateTests.test_db_default_field_excluded")
             skips["create_test_db() is overridden, which moves the warning by a frame"] = {
                 "backends.base.test_creation.TestDbCreationTests.test_serialize_deprecation",
             }

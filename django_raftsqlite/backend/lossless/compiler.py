@@ -9,7 +9,7 @@ from typing import Any, Final
 from django.db import OperationalError, models
 from django.db.models import functions
 from django.db.models.constants import OnConflict
-from django.db.models.expressions import Col, Ref
+from django.db.models.expressions import Col, DatabaseDefault, Ref
 from django.db.models.sql import InsertQuery
 from django.db.models.sql import compiler as django_compiler
 
@@ -173,6 +173,13 @@ class SQLInsertCompiler(Translating, plain_compiler.InsertingPlainRows):
         self._lacks_upsert = True
         return super().execute_sql(returning_fields)
 
+    def pre_save_val(self, field: Any, obj: Any) -> Any:
+        """Spell out a default that the schema's own SQL may store wrongly. Django 6 would leave it to the schema."""
+        value: Any = super().pre_save_val(field, obj)
+        if isinstance(value, DatabaseDefault) and not _has_plain_default(field):
+            return value.get_source_expressions()[0]
+        return value
+
     def prepare_value(self, field: Any, value: Any) -> Any:
         given = as_written(field, value) if isinstance(value, float) else value
         return assigned(field, super().prepare_value(field, given), self.connection)
@@ -180,6 +187,11 @@ class SQLInsertCompiler(Translating, plain_compiler.InsertingPlainRows):
     def as_sql(self) -> Any:  # type: ignore[override]
         statements = self._checked(super().as_sql)
         return [(_or_ignore(sql), params) for sql, params in statements] if self._lacks_upsert else statements
+
+
+def _has_plain_default(field: Any) -> bool:
+    """Return whether a field's ``db_default`` is a constant that needs no rounding."""
+    return type(field) in types.SIMPLE_FIELDS and not hasattr(field.db_default, "resolve_expression")
 
 
 def _or_ignore(sql: str) -> str:

@@ -325,6 +325,9 @@ def test_a_migration_converts_values_or_stops(migrate: Any) -> None:
         migrate(migrations.RemoveField("Item", "value"))
     items = migrate(migrations.AddField("Item", "added", models.DateTimeField(db_default=Now())))
     assert items.filter(added=items.get().added).exists()
+    items.all().delete()
+    added = items.create().added
+    assert items.filter(added=added).exists()
 
 
 def test_a_rebuild_keeps_rowids_and_an_altered_columns_collation(migrate: Any) -> None:
