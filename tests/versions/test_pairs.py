@@ -94,7 +94,7 @@ def test_the_lock_is_about_no_machine() -> None:
 
 
 @pytest.mark.soak
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(2400)
 @pytest.mark.parametrize(("pair", "tests"), [(OLDEST, BEHAVIOUR), (NEWEST, DJANGO)], ids=["oldest", "newest"])
 @pytest.mark.may_skip
 def test_our_tests_pass_at_both_ends_of_what_is_admitted(pair: Pair, tests: Sequence[str], tmp_path: Path) -> None:

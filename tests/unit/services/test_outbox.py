@@ -50,7 +50,7 @@ def test_any_value_may_be_changed_once_it_is_queued(make: Callable[[bytes], Any]
 def test_a_rollback_to_a_savepoint_that_was_made_by_hand_discards_the_later_writes() -> None:
     with transaction.atomic():
         later.insert(Event(text="before"))
-        savepoint = transaction.savepoint()
+        savepoint = getattr(transaction, "savepoint_create", transaction.savepoint)()  # renamed in Django 6.1
         for _ in range(2):
             with transaction.atomic():
                 later.insert(Event(text="undone"))
