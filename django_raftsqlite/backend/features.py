@@ -57,10 +57,11 @@ class DatabaseFeatures(SQLiteDatabaseFeatures):
             "The test looks for GROUP BY 1, but a computed decimal is selected and grouped in two forms": {
                 "aggregation_regress.tests.AggregationTests.test_annotation_with_value",
             },
-            "The texts of errors in the settings are this backend's own": {
-                "backends.sqlite.tests.TestTransactionMode.test_invalid_transaction_mode",
+            "Each field's storage is made early, to see whether the machines share its folder": {
+                "file_storage.tests.StorageLazyObjectTests.test_lazy_object_is_not_evaluated_before_manual_access",
             },
-            "The test expects the display name of Django's own backend": {
+            "The test expects an error's text or the display name of Django's own backend": {
+                "backends.sqlite.tests.TestTransactionMode.test_invalid_transaction_mode",
                 "backends.sqlite.tests.Tests.test_check_database_version_supported",
             },
             "The clause is a comment for the driver, not FOR UPDATE": {
