@@ -57,9 +57,6 @@ class DatabaseFeatures(SQLiteDatabaseFeatures):
             "The test looks for GROUP BY 1, but a computed decimal is selected and grouped in two forms": {
                 "aggregation_regress.tests.AggregationTests.test_annotation_with_value",
             },
-            "Each field's storage is made early, to see whether the machines share its folder": {
-                "file_storage.tests.StorageLazyObjectTests.test_lazy_object_is_not_evaluated_before_manual_access",
-            },
             "The test expects an error's text or the display name of Django's own backend": {
                 "backends.sqlite.tests.TestTransactionMode.test_invalid_transaction_mode",
                 "backends.sqlite.tests.Tests.test_check_database_version_supported",
@@ -84,7 +81,11 @@ class DatabaseFeatures(SQLiteDatabaseFeatures):
                 "delete_regress.tests.DeleteLockingTest.test_concurrent_delete",
             }
         if django.VERSION >= (6, 0):
-            if self.connection.compatibility == "sqlite":  # the schema's Now() has only three digits after the point
+            skips["Each field's storage is made early, to see whether the machines share its folder"] = {
+                "file_storage.tests.StorageLazyObjectTests.test_lazy_object_is_not_evaluated_before_manual_access",
+            }
+            # The schema's Now() has only three digits after the point.
+            if self.connection.compatibility == "sqlite":  # type: ignore[attr-defined]
                 skips[_AVOIDED_LOSS].add("bulk_create.tests.BulkCreateTests.test_db_default_field_excluded")
             skips["create_test_db() is overridden, which moves the warning by a frame"] = {
                 "backends.base.test_creation.TestDbCreationTests.test_serialize_deprecation",

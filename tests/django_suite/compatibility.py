@@ -55,6 +55,9 @@ FAILING = {
         db_functions.math.test_round.RoundTests.test_unsupported_negative_precision
         timezones.tests.LegacyDatabaseTests.test_aware_datetime_unsupported
     """,
+    "the test's raw SQL multiplies a decimal, which is refused": """
+        aggregation_regress.tests.AggregationTests.test_annotation
+    """,
     "an unknown part of a time raises NotSupportedError, not ValueError": """
         db_functions.datetime.test_extract_trunc.DateFunctionTests.test_extract_lookup_name_sql_injection
         db_functions.datetime.test_extract_trunc.DateFunctionWithTimeZoneTests.test_extract_lookup_name_sql_injection
