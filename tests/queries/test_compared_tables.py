@@ -303,7 +303,9 @@ def test_a_mending_rebuild_refuses_a_table_that_has_got_another_column(state: Pr
         mend(state, found)
 
 
-def test_after_random_skipped_operations_the_mended_table_refuses_what_a_migrated_one_does(databases) -> None:
+def test_after_random_skipped_operations_the_mended_table_refuses_what_a_migrated_one_does(
+    databases: Databases, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def outcome(operations: list[Any]) -> tuple[list[str], list[bool]]:
         randomly.drop_tables(connection)
         migration = ops.Migration("step", "random")
@@ -313,7 +315,9 @@ def test_after_random_skipped_operations_the_mended_table_refuses_what_a_migrate
         compare = partial(Comparison, connection, state.apps.get_model("random", "Row"), history)
         mend(state, found := compare())
         assert compare().differences == [], (found.statements, operations)
-        return found.differences + found.notes, randomly.refusals(connection, rows, keep=False)
+        with monkeypatch.context() as patched:  # as in a project, raw SQL finds the table's model
+            patched.setattr("django.apps.apps.get_models", state.apps.get_models)
+            return found.differences + found.notes, randomly.refusals(connection, rows, keep=False)
 
     rng, key, mended = random.Random(choose_seed()), ("id", models.AutoField(primary_key=True)), 0
     with as_default(databases.here):

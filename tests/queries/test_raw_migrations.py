@@ -200,16 +200,28 @@ def test_any_other_statement_on_a_sequence_fails_with_advice(state: ProjectState
         applied(state, ops.RunSQL(statement))
 
 
-def test_raw_sql_may_use_a_length_that_was_raised_in_place(databases: Databases, monkeypatch) -> None:
-    with as_default(databases.here), tables() as before:
-        state = applied(before, ops.AlterField("Log", "note", text(40, null=True)))
-        assert sql("SELECT type FROM pragma_table_info('queries_log') WHERE name = 'note'") == [("varchar(9)",)]
-        installed = state.apps.get_models()
-        monkeypatch.setattr("django.apps.apps.get_models", lambda **_: installed)
-        applied(state, ops.RunSQL([("UPDATE queries_log SET note = %s", ["x" * 40])]))
-        assert sql("SELECT length(note) FROM queries_log") == [(40,)]
-        with pytest.raises(DatabaseError, match=r"too long for type character varying\(40\)"):
-            applied(state, ops.RunSQL([("UPDATE queries_log SET note = %s", ["x" * 41])]))
+@pytest.mark.parametrize("longest", [40, 6])
+@pytest.mark.parametrize("excess", [0, 1])
+@pytest.mark.parametrize("way", ["RunSQL", "RunPython", "backwards"])
+def test_raw_sql_in_a_migration_meets_the_length_of_that_moment(databases, longest: int, excess: int, way: str):
+    """The column is changed in place, so its stored type stays `varchar(9)`."""
+    write = "UPDATE queries_log SET note = %s", ["x" * (longest + excess)]
+
+    def migrate() -> Any:
+        with tables() as before:
+            state = applied(before, ops.AlterField("Log", "note", text(longest, null=True)))
+            if connection.vendor == "sqlite":
+                assert sql("SELECT type FROM pragma_table_info('queries_log')")[1] == ("varchar(9)",)
+            if way == "backwards":
+                with connection.schema_editor() as editor:
+                    ops.RunSQL([], [write]).database_backwards("queries", editor, state, state)
+            else:
+                in_python = ops.RunPython(lambda _, editor: editor.execute(*write))
+                applied(state, ops.RunSQL([write]) if way == "RunSQL" else in_python)
+            return sql("SELECT length(note) FROM queries_log")
+
+    outcome = databases.same(migrate)
+    assert outcome.value == (None if excess else [[longest]])
 
 
 def test_no_statement_is_translated_outside_of_a_migration(state: ProjectState) -> None:

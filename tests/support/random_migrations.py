@@ -151,14 +151,14 @@ def sql(on, text: str, values=None) -> list:
 
 
 def refusals(on, rows: list[dict], *, keep: bool) -> list[bool]:
-    """Insert rows, and return for each whether the table refused it. A refused COMMIT adds one more True."""
+    """Insert rows, and return for each whether it was refused. A refused COMMIT adds one more True."""
     refused = []
     try:
         with transaction.atomic(on.alias):
             for row in rows:
                 insert = f"INSERT INTO random_row ({', '.join(row)}) VALUES ({', '.join(['%s'] * len(row))})"
                 try:
-                    sql(on, f"{insert} /* sqlite */", list(row.values()))
+                    sql(on, insert, list(row.values()))
                     refused.append(False)
                 except DatabaseError:
                     refused.append(True)

@@ -12,6 +12,7 @@ from types import FrameType
 import apsw
 from django.db import NotSupportedError, ProgrammingError
 from django.db.migrations import Migration, RunPython, RunSQL, SeparateDatabaseAndState
+from django.db.migrations.state import ProjectState
 
 from ...core.common.authorship import is_djangos
 
@@ -78,6 +79,13 @@ def migration_in(frame: FrameType) -> Migration | None:
     migration = frame.f_locals.get("self")
     # Not isinstance(), which would evaluate a lazy object.
     return migration if issubclass(type(migration), Migration) and "operation" in frame.f_locals else None
+
+
+def present_state() -> ProjectState | None:
+    """Return the models as the innermost running operation has found them, if a migration runs one."""
+    operations = (each for each in callers() if each.f_code.co_name in {"database_forwards", "database_backwards"})
+    states = (each.f_locals.get("from_state") for each in operations)
+    return next((each for each in states if issubclass(type(each), ProjectState)), None)
 
 
 def file_of(migration: Migration) -> str:

@@ -14,13 +14,14 @@ from uuid import UUID
 from django.apps import apps
 
 from ....core.sqlite.text import MAX_CACHED_LENGTH, QUERIES, cached_if_short, masked, traits
+from ...migrating.advice import present_state
 from ...migrating.skipping import is_migrating
 from ...raw_refusal import is_marked
 from .outline import at, depends_on_order, descendants, outline
 from .parameters import Parameter, Peers
 from .review import Review
 from .scopes import Columns, kind_of
-from .tables import Definition, current_definition, local_definition, stored_columns, tables_of
+from .tables import Definition, current_definition, local_definition, stored_columns, table_of, tables_of
 from .values import NO_USE, Use, spelled
 
 _ONLY_SQLITES: Final = re.compile(
@@ -82,11 +83,18 @@ def statement(sql: str, connection: Any, *, has_parameters: bool) -> Prepared:
 
     @cache
     def find(table: str) -> Columns:
-        return stored_columns(connection, table, current_definition(connection, table), _registry().columns)
+        return stored_columns(connection, table, current_definition(connection, table), _columns_in_migration)
 
     zone = connection.timezone_name
     review = Review(sql, find, {}, has_parameters=has_parameters, collates=bool(connection.collation), zone=zone)
     return _edited(sql, review, connection, has_parameters=has_parameters)
+
+
+def _columns_in_migration(table: str) -> Columns:
+    """Return a table's fields as of the running operation, or today's if the migrations do not know the table."""
+    state = present_state()
+    models = state.apps.get_models(include_auto_created=True) if state is not None else ()
+    return tables_of(each for each in models if table_of(each) == table).get(table) or _registry().columns(table)
 
 
 def _needs_order_of_columns(sql: str) -> bool:

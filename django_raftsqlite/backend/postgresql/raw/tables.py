@@ -48,8 +48,13 @@ def tables_of(found: Iterable[Any]) -> dict[str, Columns]:
     tables: dict[str, dict[str, Any]] = {}
     for model in found:
         fields = {folded(each.column): each for each in model._meta.local_concrete_fields}
-        tables.setdefault(folded(model._meta.db_table.strip('"')), {}).update(fields)
+        tables.setdefault(table_of(model), {}).update(fields)
     return dict(tables)
+
+
+def table_of(model: Any) -> str:
+    """Return the name by which raw SQL finds a model's table."""
+    return folded(model._meta.db_table.strip('"'))
 
 
 def current_definition(connection: Any, table: str) -> Definition:
@@ -85,17 +90,14 @@ def stored_columns(connection: Any, table: str, definition: Definition, of_model
     for name, type_name, is_required, is_key, _ in definition:
         field = declared.get(name)
         models_type = str(field and field.db_type(connection)).lower()
-        present = _longer_varchar(type_name, models_type)
+        # A change of max_length in place leaves the stored length, so only the model knows it.
+        present = (
+            models_type if models_type.startswith("varchar(") and type_name.startswith("varchar(") else type_name
+        )
         if field is None or models_type != present or field.null == bool(is_required):
             field = _field(present, name=name, null=not (is_required or is_key), primary_key=bool(is_key))
         found[name] = field
     return found or {name: models.Field(name=name, null=True) for name in declared}
-
-
-def _longer_varchar(stored: str, declared: str) -> str:
-    """Return the stored type, or the model's longer `varchar`. A change in place leaves the stored length."""
-    old, new = (re.fullmatch(r"varchar\((\d+)\)", each) for each in (stored, declared))
-    return declared if old and new and int(new[1]) > int(old[1]) else stored
 
 
 def _field(type_name: str, **options: Any) -> Any:
