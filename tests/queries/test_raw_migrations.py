@@ -224,6 +224,32 @@ def test_raw_sql_in_a_migration_meets_the_length_of_that_moment(databases, longe
     assert outcome.value == (None if excess else [[longest]])
 
 
+@pytest.mark.parametrize(("before", "after"), [(5, None), (None, 5)])
+def test_raw_sql_in_a_migration_meets_a_length_that_was_added_or_removed(databases, before: Any, after: Any) -> None:
+    def migrate() -> Any:
+        with tables() as state:
+            added = applied(state, ops.AddField("Log", "word", text(before, null=True)))
+            changed = applied(added, ops.AlterField("Log", "word", text(after, null=True)))
+            applied(changed, ops.RunSQL([("UPDATE queries_log SET word = %s", ["longer"])]))
+            return sql("SELECT word FROM queries_log")
+
+    assert databases.same(migrate).value == (None if after else [["longer"]])
+
+
+def test_the_length_in_an_unmanaged_models_migration_limits_no_raw_sql(databases: Databases) -> None:
+    """makemigrations records no later change of its fields."""
+    unmanaged = ops.CreateModel("Own", [("word", text(5))], {"managed": False, "db_table": "queries_own"})
+    statements = ["CREATE TABLE queries_own (word varchar(50))", "INSERT INTO queries_own (word) VALUES ('longer')"]
+
+    def migrate() -> Any:
+        applied(ProjectState(), unmanaged, ops.RunSQL(statements))
+        found = sql("SELECT word FROM queries_own")
+        sql("DROP TABLE queries_own")
+        return found
+
+    assert databases.same(migrate).value == [["longer"]]
+
+
 def test_no_statement_is_translated_outside_of_a_migration(state: ProjectState) -> None:
     with pytest.raises(OperationalError, match="no such table"):
         sql("SELECT last_value FROM queries_log_id_seq")

@@ -91,10 +91,11 @@ def statement(sql: str, connection: Any, *, has_parameters: bool) -> Prepared:
 
 
 def _columns_in_migration(table: str) -> Columns:
-    """Return a table's fields as of the running operation, or today's if the migrations do not know the table."""
+    """Return a table's fields as of the running operation, or today's if migrations do not manage the table."""
     state = present_state()
     models = state.apps.get_models(include_auto_created=True) if state is not None else ()
-    return tables_of(each for each in models if table_of(each) == table).get(table) or _registry().columns(table)
+    known = (each for each in models if each._meta.managed and table_of(each) == table)
+    return tables_of(known).get(table) or _registry().columns(table)
 
 
 def _needs_order_of_columns(sql: str) -> bool:

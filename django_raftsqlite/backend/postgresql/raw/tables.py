@@ -90,14 +90,17 @@ def stored_columns(connection: Any, table: str, definition: Definition, of_model
     for name, type_name, is_required, is_key, _ in definition:
         field = declared.get(name)
         models_type = str(field and field.db_type(connection)).lower()
-        # A change of max_length in place leaves the stored length, so only the model knows it.
-        present = (
-            models_type if models_type.startswith("varchar(") and type_name.startswith("varchar(") else type_name
-        )
+        # A migration changes max_length in place, and leaves the stored length. So only the model knows it.
+        is_varchar = models_type.startswith("varchar") and type_name.startswith("varchar")
+        present = models_type if is_varchar and _is_migrated(field) else type_name
         if field is None or models_type != present or field.null == bool(is_required):
             field = _field(present, name=name, null=not (is_required or is_key), primary_key=bool(is_key))
         found[name] = field
     return found or {name: models.Field(name=name, null=True) for name in declared}
+
+
+def _is_migrated(field: Any) -> bool:
+    return hasattr(field, "model") and bool(field.model._meta.managed)
 
 
 def _field(type_name: str, **options: Any) -> Any:
