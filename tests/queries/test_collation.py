@@ -149,6 +149,12 @@ ANSWERS = {
     "union": lambda rows: rows.values("name").union(rows.values("other")).order_by("-name")[1:],
     "union in ICU's order": lambda rows: rows.values("icu").union(rows.values("icu")).order_by("icu"),
     "a fixed text": lambda rows: rows.filter(name="eva").values("name").annotate(n=Count("id")).order_by("name")[:2],
+    "union whose later part has a collation": lambda rows: [
+        list(rows.values(v=F("name")).union(*parts, all=True).order_by(order))
+        for later in (Collate("other", "C"), F("bytewise"), F("icu"))
+        for parts in ([rows.values(v=later)], [rows.values(v=F("other")), rows.values(v=later)])
+        for order in ("v", "-v")
+    ],
     "union of rows": lambda rows: [each.id for each in rows.union(rows, all=True).order_by("name")],
     "lookups": lambda rows: [
         ids(rows.filter(**{f"name__{how}": value}))

@@ -90,6 +90,15 @@ def collation_of(compiler: Any, *operands: Any) -> str | None:
     return name if name in _OURS else None
 
 
+def deciding_column(columns: list[Any], connection: Any) -> Any:
+    """Return the part's column that gives a union's column its collation. Among equals, that is the first."""
+
+    def rank(node: Any) -> int:
+        return max(_DEFAULT, (_reason(node, connection, True) or (_DEFAULT,))[0])
+
+    return max(columns, key=rank)
+
+
 def _strongest(reasons: Iterable[tuple[int, str] | None]) -> tuple[int, str] | None:
     return max(filter(None, reasons), key=itemgetter(0), default=None)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 from django.db import models
@@ -10,11 +11,11 @@ from django.db.models.sql.where import AND, WhereNode
 
 from ...functions.collation import EN_US
 from ..expressions.rewriting import walk
-from ..expressions.sql import INEQUALITIES, Rewritten
+from ..expressions.sql import INEQUALITIES, Rewritten, replaced
 from ..grouping import sorted_by
 from ..index_terms import conditions_of, indexes_of, is_column, lead_an_index
 from ..shortcuts import Shortcut
-from .derivation import collation_of
+from .derivation import collation_of, deciding_column, is_text
 from .expressions import by_keys, sort_key
 
 
@@ -27,13 +28,28 @@ class SortingByKeys:
     where: Any
     compile: Any
     takes: Any
+    _parts: list[Any]
     _has_keys = False
 
     def get_order_by(self) -> Any:
         order_by = super().get_order_by()  # type: ignore[misc]
         if self.query.combinator:
+            if self.select and any(is_text(term.expression) for term, _ in order_by):
+                order_by = list(self._by_all_parts(order_by))
             self._has_keys = any(collation_of(self, term.expression) for term, _ in order_by)
         return order_by
+
+    def _by_all_parts(self, order_by: list[Any]) -> Iterator[Any]:
+        """Yield a union's order with the collations that later parts name. Django looks only at the first part."""
+        self.get_combinator_sql(self.query.combinator, self.query.combinator_all)  # which finds the parts' columns
+        columns = {alias: column for (_, _, alias), *column in zip(self.select, *self._parts, strict=False)}
+        for term, (sql, params, is_ref) in order_by:
+            nodes = [node for node, _, _ in columns.get(getattr(term.expression, "refs", None), ())]
+            if nodes and (deciding := deciding_column(nodes, self.connection)) is not nodes[0]:
+                collated = replaced(term, expression=replaced(term.expression, source=deciding))
+                yield collated, (*self.compile(collated), is_ref)
+            else:
+                yield term, (sql, params, is_ref)
 
     def get_combinator_sql(self, combinator: str, all: bool) -> Any:
         parts, params = super().get_combinator_sql(combinator, all)  # type: ignore[misc]
