@@ -369,6 +369,7 @@ def climbs() -> list[str]:
     ]
 
 
+@pytest.mark.slow
 def test_the_parts_of_a_layer_import_in_one_direction() -> None:
     assert climbs() == []
 

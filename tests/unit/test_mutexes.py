@@ -70,6 +70,7 @@ def waits_like_a_mutex(call):
     return any(each.arg in {"blocking", "timeout"} for each in call.keywords)
 
 
+@pytest.mark.slow
 def test_code_on_a_callers_thread_takes_mutexes_only_in_the_safe_ways():
     sources = {str(path.relative_to(ROOT)): path.read_text() for path in ROOT.rglob("*.py")}
     found = [

@@ -51,6 +51,7 @@ def test_the_steps_of_both_releases_learn_the_protocol_of_both(steps):
         ("0.10.0", "present", True, False),
     ],
 )
+@pytest.mark.slow
 def test_a_running_machine_cannot_skip_0_10_0(old, new, runs, is_refused):
     machine = mock.MagicMock(_state=defaultdict(dict), _name="a site that is not installed")
     machine._build_venv.return_value = Path("new"), versions(new)

@@ -491,6 +491,7 @@ def test_a_key_that_cannot_be_read_leads_to_one_reload(kind, stored, caplog):
 
 
 @BOTH
+@pytest.mark.slow
 def test_only_an_update_that_changes_a_stored_value_is_a_change(state):
     columns = {
         "plain": "",

@@ -123,6 +123,7 @@ def test_a_write_outside_the_dialect_is_refused_and_changes_nothing(site, schema
         (f"{SEARCH}; {trigger('''INSERT INTO found VALUES (fts5_locale('de', 'x'))''')}", "INSERT INTO t VALUES (1)"),
     ],
 )
+@pytest.mark.slow
 def test_a_write_is_judged_only_by_what_it_would_run(site, schema, sql):
     site.plain.executescript(schema)
     site.begin(sql).commit()

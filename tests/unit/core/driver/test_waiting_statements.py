@@ -50,6 +50,7 @@ def after_a_wait(site, sql, *, held=SECOND, meanwhile=(ARRIVES,), then=(LOCKS_TH
         ("UPDATE item SET n = iif(name = 'late', abs(-1 << 63), 7)", [1, 2, 3]),
     ],
 )
+@pytest.mark.slow
 def test_a_write_leaves_the_rows_that_arrived_during_its_wait(site, sql, changed, begins):
     assert after_a_wait(site, sql, begins=begins).rowcount == len(changed)
     assert site.rows("SELECT id FROM item WHERE n = 7") == [(each,) for each in changed]
