@@ -169,11 +169,26 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
         return Conversions(self)
 
     def effective_default(self, field):
-        if getattr(self.connection, "compatibility", None) != "sqlite" or not isinstance(field, DecimalField):
+        if not self._rounds_default(field):
             return super().effective_default(field)
         from .lossless.assignment import assigned_constant  # noqa: PLC0415 - the same
 
         return assigned_constant(field, self._effective_default(field), self.connection)  # type: ignore[attr-defined]
+
+    def _rounds_default(self, field: Any) -> bool:
+        """Return whether a field is a decimal of the SQLite setup. The other setup's editor converts all defaults."""
+        return getattr(self.connection, "compatibility", None) == "sqlite" and isinstance(field, DecimalField)
+
+    def _fill_with_rounded_default(self, model: Any, field: Any, column: str, *, only_null: bool) -> None:
+        """Give existing rows the value of new ones, if the schema's ``db_default`` has too many places."""
+        if not (self._rounds_default(field) and field.has_db_default()):
+            return
+        from .lossless.assignment import rounded_db_default  # noqa: PLC0415 - the same
+
+        if (value := rounded_db_default(field, self.connection)) is not None:
+            name = self.quote_name(column)
+            update = f"UPDATE {self.quote_name(model._meta.db_table)} SET {name} = {self.quote_value(value)}"
+            self.execute(f"{update} WHERE {name} IS NULL" if only_null else update, None)
 
     # ---- changes in place
 
@@ -181,6 +196,7 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
         with self._room_for(model, field):
             if not InPlace(self).add_field(model, field):
                 super().add_field(model, field)
+            self._fill_with_rounded_default(model, field, field.column, only_null=False)
 
     def remove_field(self, model, field):
         with self.one_transaction():
@@ -190,6 +206,8 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
                 super().remove_field(model, field)
 
     def _alter_field(self, model, old_field, new_field, *args, **kwargs):
+        if old_field.null and not new_field.null:
+            self._fill_with_rounded_default(model, new_field, old_field.column, only_null=True)
         before, self.alters_key = self.alters_key, self.alters_key or old_field.unique or new_field.unique
         try:
             with self.conversions.altering(old_field, new_field):

@@ -70,6 +70,15 @@ def assigned_constant(field: Any, value: Any, connection: Any) -> Any:
     return assigned(field, field.get_db_prep_save(as_written(field, value), connection=connection), connection)
 
 
+def rounded_db_default(field: Any, connection: Any) -> Any:
+    """Return what to store for a decimal's constant ``db_default``, or None if that needs no rounding."""
+    default = field._db_default_expression
+    if type(default) is not models.Value or default.value is None:
+        return None
+    stored = assigned_constant(field, default.value, connection)
+    return None if Decimal(str(stored)) == Decimal(str(default.value)) else stored
+
+
 def _fitted_constant(node: Any, field: Any) -> Any:
     return Rewritten(
         node, lambda _, compiler: ("%s", [assigned_constant(field, node.value, compiler.connection)]), field

@@ -330,6 +330,20 @@ def test_a_migration_converts_values_or_stops(migrate: Any) -> None:
     assert items.filter(added=added).exists()
 
 
+@pytest.mark.parametrize("default", [D("2.665"), 2.665, Value(D("2.665"))], ids=["decimal", "float", "value"])
+@pytest.mark.parametrize(
+    "before",
+    [None, money(null=True), models.DecimalField(max_digits=5, decimal_places=1, null=True)],
+    ids=["a new column", "in place of NULL", "with more places"],
+)
+def test_existing_rows_get_the_same_rounded_default_as_new_ones(migrate: Any, default: Any, before: Any) -> None:
+    migrate(*[migrations.AddField("Item", "fee", before)] if before else []).create()
+    change = migrations.AlterField if before else migrations.AddField
+    items = migrate(change("Item", "fee", money(db_default=default)))
+    items.create()
+    assert column(items.filter(fee=D("2.67")), "fee") == [D("2.67")] * 2
+
+
 def test_a_rebuild_keeps_rowids_and_an_altered_columns_collation(migrate: Any) -> None:
     raw("INSERT INTO lossless_item (rowid, id) VALUES (7, hex(randomblob(16)))")
     migrate(migrations.AddField("Item", "code", models.TextField(null=True, unique=True)))
