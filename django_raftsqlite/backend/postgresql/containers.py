@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 import django.db
 from django.conf import settings
 from django.db.models import DurationField, Field, JSONField, Value
 from django.db.models.expressions import Col
 from django.db.models.functions import Coalesce
+from django.db.models.sql import Query
 
 from ...core import exceptions
 from ...core.common.interruptions import suppress
@@ -26,13 +27,18 @@ from .expressions.types import (
     NUMBERS,
     SIMPLE_FIELDS,
     WRAPPED,
+    Type,
     column_field,
     declared_field,
     passed_on,
     rule_for,
+    selected,
     type_of,
     type_of_field,
 )
+
+_MOST_DIGITS: Final = 1000
+"""The largest precision that a `numeric` may declare."""
 
 
 def computed(function: Callable[..., Any], *arguments: Any) -> Any:
@@ -96,8 +102,7 @@ def element_type(field: Any, connection: Any = None, *, limits: bool = True, cut
     field = element_field(field)
     found = type_of_field(field)
     if found.kind == "datetime":
-        default_zone = "UTC" if settings.USE_TZ else settings.TIME_ZONE
-        return f"datetime({connection.timezone_name if connection else default_zone})"
+        return datetime_type(connection)
     if limits and found.kind == "integer":
         return f"integer({found.bits})"
     if limits and found.kind == "numeric" and None not in (field.max_digits, field.decimal_places):
@@ -105,6 +110,32 @@ def element_type(field: Any, connection: Any = None, *, limits: bool = True, cut
     if limits and found.kind == "text" and field.max_length and field.get_internal_type() != "TextField":
         return f"{'text' if cuts else 'varchar'}({field.max_length})"
     return "text" if found.kind == "other" else found.kind
+
+
+def datetime_type(connection: Any) -> str:
+    """Return the :func:`element_type` of datetimes, which names the zone in which they are stored."""
+    default_zone = "UTC" if settings.USE_TZ else settings.TIME_ZONE
+    return f"datetime({connection.timezone_name if connection else default_zone})"
+
+
+def type_of_elements(array: Any) -> Type:
+    """Return the type of an array expression's innermost elements. Collected values keep their own type."""
+    source = _collected(array)
+    if source is None or is_array(field_of(source)):
+        return type_of_field(element_field(field_of(array)))
+    return type_of(source)
+
+
+def written_type(array: Any, connection: Any) -> str:
+    """Return the :func:`element_type` by which an array expression becomes text or JSON."""
+    field = field_of(array)
+    found = type_of_elements(array)
+    if found == type_of_field(element_field(field)) or found.kind not in {*NUMBERS, *MOMENTS}:
+        return element_type(field, connection)
+    if found.kind == "numeric" and found.places is not None:
+        return f"numeric({_MOST_DIGITS},{found.places})"
+    # A timestamp is written like a time of day: without a zone, and without zeros at its end.
+    return {"datetime": datetime_type(connection), "timestamp": "time"}.get(found.kind, found.kind)
 
 
 def stored_array(prepared: Any, field: Any, *, limits: bool = True) -> str | None:
@@ -129,6 +160,8 @@ def _collected(node: Any) -> Any:
         return node.query
     if isinstance(node, Coalesce):
         return _collected(node.source_expressions[0])
+    if isinstance(node, Query):
+        return next(map(_collected, selected(node)), None)
     return _collected(unwrap(node)) if node is not None and (unwrap := rule_for(WRAPPED, node)) else None
 
 
@@ -155,8 +188,7 @@ class ContainerOperations:
         base = element_field(field)
         name = element_type(field, connection, limits=False)
         element = Value(None, base)
-        source = _collected(expression)
-        found = type_of_field(base) if source is None or is_array(field_of(source)) else type_of(source)
+        found = type_of_elements(expression)
         if found.kind in {*NUMBERS, *MOMENTS}:
             steps = self.converters_of(found)  # type: ignore[attr-defined]
         else:

@@ -9,7 +9,16 @@ from django.db.models.expressions import Col, CombinedExpression
 from django.db.models.fields import json as keys
 from django.db.models.functions import Cast, ConcatPair
 
-from ..containers import element_field, element_type, field_of, is_array, is_container, is_json, stored_array
+from ..containers import (
+    element_field,
+    element_type,
+    field_of,
+    is_array,
+    is_container,
+    is_json,
+    stored_array,
+    written_type,
+)
 from ..translations import Sql, translates
 from .json import SPACED, document, parameter
 from .sql import Rewritten, argument, call, fill, ordinary, refusal, replaced
@@ -88,7 +97,7 @@ def container_text(node: Any, compiler: Any) -> Sql:
     field = field_of(node)
     if is_json(field):
         return fill(SPACED, document(node, compiler))
-    return fill(f"pg1_array_text({{0}}, '{element_type(field, compiler.connection)}')", ordinary(node, compiler))
+    return fill(f"pg1_array_text({{0}}, '{written_type(node, compiler.connection)}')", ordinary(node, compiler))
 
 
 def as_scalar(node: Any, target: Any) -> Any:

@@ -12,7 +12,7 @@ from django.db.models.functions import Now
 
 from ....core.sqlite.text import masked, renamed
 from ...functions.everyday import SIGNATURES
-from ..containers import element_field, element_type, field_of, is_array
+from ..containers import element_field, field_of, is_array, type_of_elements
 from ..translations import Sql
 from . import calls, casts, formulas
 from .calls import is_the_projects, text_of
@@ -126,7 +126,7 @@ def _operand(letter: str, node: Any, compiler: Any, *, array: Any, as_texts: boo
     if letter == "J" and not is_null:
         return document(node, compiler)
     if letter == "A" and array is not None:
-        if as_texts and is_array(field_of(node)) and element_type(array, limits=False) not in {"text", "integer"}:
+        if as_texts and is_array(field_of(node)) and type_of_elements(node).kind not in {"text", "integer", "other"}:
             return container_text(node, compiler)
         return array_operand(node, array, compiler, limits=False)
     if letter == "E" and array is not None and type_of(node) == UNKNOWN and not is_null:

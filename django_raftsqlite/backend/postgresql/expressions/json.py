@@ -20,11 +20,11 @@ from django.db.models.sql import Query
 from ....core.common.authorship import is_djangos
 from ....core.sqlite.text import masked
 from ...functions import json as jsonb
-from ..containers import computed, element_type, field_of, is_array, is_json, stored
+from ..containers import computed, datetime_type, field_of, is_array, is_json, stored, type_of_elements, written_type
 from ..translations import Sql, translates, writes_own_sql
 from .casts import as_text
 from .sql import argument, call, fill, joined, ordinary
-from .types import MOMENTS, NUMBERS, selected, type_of, type_of_field
+from .types import MOMENTS, NUMBERS, TIMESTAMP, selected, type_of, type_of_field
 
 SPACED = "replace(replace(json_pretty({0}, ''), ',' || char(10), ', '), char(10), '')"
 """The template that adds the spaces of PostgreSQL's text to a canonical text."""
@@ -212,9 +212,12 @@ def to_json(node: Any, compiler: Any) -> Sql:
     kind = type_of(node).kind
     if is_json(field):
         return fill("json({0})", document(node, compiler))
-    if is_array(field) or kind in {"float", "datetime"}:
-        name = element_type(field, compiler.connection) + "[]" * is_array(field)
-        return fill(f"json(pg1_to_json({{0}}, '{'float' if kind == 'float' else name}'))", ordinary(node, compiler))
+    if is_array(field):
+        sql = fill(f"pg1_to_json({{0}}, '{written_type(node, compiler.connection)}[]')", ordinary(node, compiler))
+        return fill("json(replace({0}, ' ', 'T'))" if type_of_elements(node) == TIMESTAMP else "json({0})", sql)
+    if kind in {"float", "datetime"}:
+        name = kind if kind == "float" else datetime_type(compiler.connection)
+        return fill(f"json(pg1_to_json({{0}}, '{name}'))", ordinary(node, compiler))
     if kind in {"integer", "inet", "other"}:
         return argument(node, compiler)
     # The concatenation keeps SQLite from embedding a text that one of its JSON functions has made.
@@ -230,9 +233,12 @@ def _array(node: Any, compiler: Any) -> Sql:
 def _as_declared(node: Any) -> Any:
     """Return an element of a JSONArray with the cast to its ``output_field`` that Django writes for PostgreSQL."""
     field = field_of(node)
-    kinds = {type_of(node).kind, type_of_field(field).kind}
-    differs = len(kinds) > 1 and (kinds <= {*MOMENTS} or kinds <= {*NUMBERS})
-    return Cast(node, field) if differs else node
+    found = type_of(node)
+    declared = type_of_field(field)
+    kinds = {found.kind, declared.kind}
+    converts = len(kinds) > 1 and (kinds <= {*MOMENTS} or kinds <= {*NUMBERS})
+    rounds = kinds == {"numeric"} and declared.places not in {None, found.places}
+    return Cast(node, field) if converts or rounds else node
 
 
 @translates(JSONObject)
