@@ -83,6 +83,22 @@ def test_a_few_steps_are_not_cheap_if_they_make_many_search_vectors(runner: Cost
     assert outcome.kind == EQUAL, runner.describe(outcome)
 
 
+def test_a_trial_makes_no_search_vectors_for_its_candidates(runner: CostRunner) -> None:
+    code = (
+        "Parcel.objects.filter(purchase__note__search=words('red'))"
+        ".filter(Q(purchase__state=2) | Q(purchase__at__date__gte=date(2025, 6, 3)))"
+        ".order_by('purchase__at', 'id').values_list('id')[:20]"
+    )
+    outcome = runner.run(replace(case_of(code), seed=790058596))
+    assert outcome.kind == EQUAL, runner.describe(outcome)
+
+
+def test_the_first_rows_of_a_common_word_are_found_without_testing_all_candidates(runner: CostRunner) -> None:
+    code = "Purchase.objects.filter(note__search=words('blue')).order_by('at', 'id').values_list('id')[:20]"
+    outcome = runner.run(replace(case_of(code), seed=508213578))
+    assert outcome.kind == EQUAL, runner.describe(outcome)
+
+
 @pytest.mark.parametrize("code", MISPLANNED)
 @pytest.mark.usefixtures("_one_trial")
 def test_the_comparison_notices_a_spoiled_plan(

@@ -26,10 +26,17 @@ from .expressions.calls import Call, calls_in
 from .expressions.sql import fill
 from .translations import Sql
 
+RECHECK: Final = "/* recheck */("
+"""The beginning of a candidate's test that makes a search vector. A trial lets all candidates pass without it."""
 FEW_ROWS: Final = 200
 """A number of candidates that slows no query noticeably."""
 _STEPS_PER_ROW: Final = 15
 _MOST_STEPS: Final = 2**31 - 1
+
+
+def makes_vectors(sql: str) -> bool:
+    """Return whether some SQL computes search vectors, each of which takes as long as a thousand steps."""
+    return "tsvector(" in sql
 
 
 class Trial:
@@ -43,8 +50,8 @@ class Trial:
 
     @property
     def makes_vectors(self) -> bool:
-        """Whether the SELECT computes search vectors, each of which takes as long as a thousand steps."""
-        return "tsvector(" in self._sql
+        """Whether the SELECT computes search vectors."""
+        return makes_vectors(self._sql)
 
     @cached_property
     def python_calls(self) -> list[Call]:
@@ -85,7 +92,8 @@ class Trial:
         for sql in dict.fromkeys((self._without_results, self._sql)):
             try:
                 self._reader.set_progress_handler(lambda: True, min(steps, _MOST_STEPS), id=Trial)
-                found: float | None = self._run(sql, lambda rows: sum(1 for _ in rows))
+                unchecked = sql.replace(RECHECK, "coalesce(1, ")
+                found: float | None = self._run(unchecked, lambda rows: sum(1 for _ in rows))
             finally:
                 self._reader.set_progress_handler(None, id=Trial)
             if found is not None:

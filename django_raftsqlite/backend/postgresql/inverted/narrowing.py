@@ -26,7 +26,7 @@ from ...gateway import Gateway, SQLiteConnection
 from ..choosing import Choosing
 from ..expressions.sql import fill
 from ..index_terms import conditions_of, connects, indexes_of, is_column
-from ..probing import FEW_ROWS, Probe
+from ..probing import FEW_ROWS, RECHECK, Probe, makes_vectors
 from ..shortcuts import Shortcut, switched_off
 from ..translations import Sql
 from . import catalog, maintenance
@@ -95,12 +95,26 @@ def _plan(compiler: Any, reader: SQLiteConnection, required: list[Any], index: I
 def _most_candidates(query: Any, rows: int, cost: int, *, leads: bool) -> int:
     """Return the number above which a scan is faster. A scan in the query's order ends with the slice."""
     most = rows * cost if cost > 1 and leads else int(SHARE * rows)
-    if not leads or query.high_mark is None or query.group_by is not None or query.model is None:
-        return most
-    order = query.order_by or (query.default_ordering and query.get_meta().ordering) or ["pk"]
-    if str(order[0]).lstrip("-") not in {"pk", *(key[0] for key in indexes_of(query.model).keys)}:
+    if not leads or _indexed_order(query) is None:
         return most
     return min(most, FEW_ROWS + 2 * isqrt(cost * query.high_mark * rows))
+
+
+def _indexed_order(query: Any) -> str | None:
+    """Return the field by which a sliced query is sorted first, if an index has that order."""
+    if query.high_mark is None or query.group_by is not None or query.model is None:
+        return None
+    order = query.order_by or (query.default_ordering and query.get_meta().ordering) or ["pk"]
+    first = str(order[0]).lstrip("-")
+    return first if first in {"pk", *(key[0] for key in indexes_of(query.model).keys)} else None
+
+
+def _would_test_too_many(query: Any, candidates: float, rows: int) -> bool:
+    """Return whether candidates should only filter a scan that ends with the slice. To sort them, all are tested."""
+    order = _indexed_order(query)
+    if order is None or order in {"pk", query.get_meta().pk.name}:
+        return False
+    return candidates > FEW_ROWS + 2 * isqrt(query.high_mark * rows)
 
 
 def _ranges(need: Need | Range) -> Iterator[Range]:
@@ -187,7 +201,8 @@ class _IndexedLookup:
             node = Gateway.behind(connection)
             with suppress(Error), node.reading() as reader:  # the query itself reports a node that cannot be read
                 if found := self._candidates(compiler, reader, source, search):
-                    return f"({found[0]} AND {sql})", [*found[1], *params]
+                    test = f"{RECHECK}{sql})" if makes_vectors(sql) else sql
+                    return f"({found[0]} AND {test})", [*found[1], *params]
         return sql, params
 
     def _candidates(self, compiler: Any, reader: SQLiteConnection, source: Any, search: Search) -> Sql | None:
@@ -215,7 +230,9 @@ class _IndexedLookup:
         if source.join_type == LOUTER and type(search.operand) is not Col:
             return f"({pk} IS NULL OR {pk} IN ({sql}))", params  # an expression may match without a row
         # With a plus, the candidates are only a filter, and leave SQLite's plan as it is.
-        return f"{'' if compiler.takes(Shortcut.NARROWING) else '+'}{pk} IN ({sql})", params
+        assert index.serving is not None
+        only_filters = _would_test_too_many(compiler.query, plan.rows, index.serving.rows)
+        return f"{'' if not only_filters and compiler.takes(Shortcut.NARROWING) else '+'}{pk} IN ({sql})", params
 
 
 def _name(name: str) -> str:
