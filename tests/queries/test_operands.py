@@ -6,10 +6,10 @@ from datetime import UTC, date, datetime, time, timedelta, timezone
 from typing import Any
 
 import pytest
-from django.db import NotSupportedError, models
+from django.db import NotSupportedError, ProgrammingError, models
 from django.db.models import ExpressionWrapper, F, Func, Q, Value
 from django.db.models.expressions import CombinedExpression, RawSQL
-from django.db.models.functions import NullIf, TruncDay
+from django.db.models.functions import Cast, Chr, NullIf, Right, RPad, TruncDay
 from django.db.models.lookups import GreaterThan
 from django.utils.timezone import override
 
@@ -161,4 +161,17 @@ def test_an_address_has_its_order_beside_a_text_on_the_left(databases: Databases
 def test_values_that_sqlite_would_compare_in_two_forms_are_refused(databases: Databases, expression: Any) -> None:
     theirs, ours = databases.answers(lambda: list(meetings().values_list(expression)), Meeting)
     assert theirs.error is None
+    assert isinstance(ours.error, NotSupportedError)
+
+
+def test_a_text_constant_is_read_as_the_integer_that_a_function_takes(databases: Databases) -> None:
+    two = Value("2")
+    texts = Chr(Value("65")), Right(Value("abc"), two), RPad(Value("a"), two)
+    assert databases.same(lambda: meetings().values_list(*texts)[0], Meeting).value == ["A", "bc", "a "]
+
+
+def test_a_duration_is_not_divided_by_a_date(databases: Databases) -> None:
+    quotient = Cast(CombinedExpression(F("length"), "/", F("day")), models.TextField())
+    theirs, ours = databases.answers(lambda: list(meetings().values_list(quotient)), Meeting)
+    assert isinstance(theirs.error, ProgrammingError)
     assert isinstance(ours.error, NotSupportedError)

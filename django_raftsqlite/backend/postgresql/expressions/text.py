@@ -17,7 +17,7 @@ from ...functions import quick_regex, unicode
 from ...functions.text import glob_of_text
 from ..translations import Sql, translates
 from . import types
-from .casts import as_text
+from .casts import as_text, coerced
 from .rewriting import rewritten
 from .sql import Rewritten, argument, by_django, call, fill, ordinary
 from .types import rule_for, type_of
@@ -111,12 +111,17 @@ _FUNCTIONS: Final[dict[type, str]] = {
         *(functions.LPad, functions.RPad, functions.Ord, functions.Chr),
     )
 }
+_PLACES_OF_INTEGERS: Final[dict[type, int]] = {functions.Chr: 0, functions.Left: 1, functions.LPad: 1}
+"""The argument in which PostgreSQL reads a string literal as an integer. Right and RPad derive from these."""
 
 
 @translates(*_FUNCTIONS)
 def _function(node: Any, compiler: Any) -> Sql | None:
     counts = [types.number_of(each) for each in node.source_expressions[1:]]
-    parts = [argument(each, compiler) for each in node.source_expressions]
+    operands = list(node.source_expressions)
+    if (place := rule_for(_PLACES_OF_INTEGERS, node)) is not None:
+        operands[place] = coerced(operands[place], types.INTEGER)
+    parts = [argument(each, compiler) for each in operands]
     if isinstance(node, functions.Left | functions.Substr) and all(each is not None and each > 0 for each in counts):
         if isinstance(node, functions.Substr):
             return call("SUBSTR", *parts)
