@@ -13,9 +13,10 @@ from functools import cached_property
 from typing import Any
 from unittest.mock import patch
 
-from django.core.exceptions import FieldError, ObjectDoesNotExist, ValidationError
+from django.core.exceptions import EmptyResultSet, FieldError, ObjectDoesNotExist, ValidationError
 from django.db import DataError, IntegrityError, NotSupportedError, OperationalError, ProgrammingError, connection
 from django.db.models import Aggregate, CharField, FloatField, Func
+from django.db.models.sql.where import WhereNode
 
 from .databases import Answer
 from .grammar import Tree
@@ -120,6 +121,7 @@ REFUSALS = {
     r"(MD5|SHA\d+|StringAgg) on the type binary": "`StringAgg` and the hash functions of bytes",
     "(Sum|Avg|TruncTime) on the type time ": "`Sum`, `Avg` and `TruncTime` of a time of day",
     r"the operator \S+ on (JSON or arrays|the type binary)": "An operator on JSON, arrays or bytes",
+    "a choice between arrays of different types": "A choice between arrays of different types",
     "SearchHeadline on the type json": "`SearchHeadline` of JSON",
     "inet [-+] |[-+] inet": "arithmetic on IP addresses",
     r"\btime [*/] |[*] time |duration - time ": "A time of day in the place of a duration",
@@ -192,6 +194,16 @@ def _ids_of_64_bits() -> Iterator[None]:
         yield
 
 
+def _known_conditions_sent() -> AbstractContextManager[Any]:
+    def as_postgresql(node: Any, compiler: Any, database: Any) -> Any:
+        try:
+            return node.as_sql(compiler, database)
+        except EmptyResultSet:
+            return "FALSE", []
+
+    return patch.object(WhereNode, "as_postgresql", as_postgresql, create=True)
+
+
 def _exact_aggregates() -> AbstractContextManager[Any]:
     def as_postgresql(node: Any, compiler: Any, database: Any) -> Any:
         source, *others = node.get_source_expressions()
@@ -245,6 +257,10 @@ def _invalid_on_postgresql(difference: Difference) -> bool:
     """PostgreSQL finds no function, operator or cast for the types, or rejects the grouping or the frame."""
     error, ours = difference.expected.error, difference.seen.error
     if error is None and isinstance(ours, NotSupportedError):  # Django sends no query whose filter it knows is false
+        if re.search(r"Extract\w+ on the type time ", str(ours)):  # PostgreSQL checks the unit only beside a value
+            return all(row == [None] for row in difference.expected.value)
+        if isinstance(difference.on_postgresql(_known_conditions_sent()).error, ProgrammingError):
+            return True
         errors = ((expected.error, seen.error) for _, expected, seen in difference.parts)
         return any(isinstance(theirs, ProgrammingError) and str(seen) == str(ours) for theirs, seen in errors)
     without_digits = isinstance(error, DataError) and 'for type integer: "none"' in str(error)  # numeric(None, None)
@@ -350,6 +366,12 @@ def _wide_ids(difference: Difference) -> bool:
     return bool(beyond) and difference.vanishes_with(_ids_of_64_bits())
 
 
+def _has_constant_null(difference: Difference) -> bool:
+    """Return whether a case has a missing key of a constant. PostgreSQL then skips the operands beside that NULL."""
+    keys = (each for part, each, _ in difference.parts if re.match(r"Key\w*Transform\('\w+', Value\(", part.code))
+    return any(each.error is None and set(each.value) == {None} for each in keys)
+
+
 @listed("Errors in values that the answer does not need")
 def _order_of_evaluation(difference: Difference) -> bool:
     """Only one database raises DataError, and some part of the case raises it on both when it runs for all rows.
@@ -387,6 +409,7 @@ def _order_of_evaluation(difference: Difference) -> bool:
         "exists()",
         "distinct",
     )
-    if difference.expected.error is None and not any(word in difference.tree.code for word in planned):
+    is_planned = any(word in difference.tree.code for word in planned)
+    if difference.expected.error is None and not (is_planned or _has_constant_null(difference)):
         return False
     return any(_is_bad_value(expected.error) and _is_bad_value(seen.error) for _, expected, seen in difference.parts)

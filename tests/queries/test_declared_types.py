@@ -10,9 +10,9 @@ import pytest
 from django.contrib.postgres.aggregates import ArrayAgg, JSONBAgg
 from django.contrib.postgres.expressions import ArraySubquery
 from django.contrib.postgres.fields import ArrayField
-from django.db import models
+from django.db import NotSupportedError, models
 from django.db.models import ExpressionWrapper, F, Func, Subquery, Value
-from django.db.models.functions import Cast, Coalesce, ExtractSecond, JSONArray, JSONObject, TruncDay
+from django.db.models.functions import Cast, Coalesce, ExtractSecond, Greatest, JSONArray, JSONObject, TruncDay
 
 from .databases import Databases
 from .declared import model_of
@@ -70,3 +70,23 @@ def test_a_value_is_written_by_its_own_type(databases: Databases, name: str) -> 
         return collected, list(Sale.objects.values_list(*arrays, *in_json, *(Cast(each, TEXT) for each in arrays)))
 
     assert databases.same(written, Sale).error is None
+
+
+@pytest.mark.parametrize(
+    "choose",
+    [
+        lambda one, other: Sale.objects.values_list(Coalesce(one, other)),
+        lambda one, other: Sale.objects.values_list(Greatest(one, other)),
+        lambda one, other: Sale.objects.values_list(one).order_by().union(Sale.objects.values_list(other).order_by()),
+    ],
+)
+def test_arrays_of_two_types_are_refused_until_they_are_cast_to_one(databases: Databases, choose: Any) -> None:
+    counts = of_each_row(F("count"))
+    prices = of_each_row(F("price"))
+
+    def chosen(first: Any) -> Any:
+        Sale.objects.create()
+        return sorted(choose(first, prices))
+
+    assert isinstance(databases.answers(lambda: chosen(counts), Sale)[1].error, NotSupportedError)
+    assert databases.same(lambda: chosen(Cast(counts, ArrayField(MONEY))), Sale).error is None

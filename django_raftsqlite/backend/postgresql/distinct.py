@@ -26,7 +26,7 @@ def _keys(compiler: Any) -> list[Any]:
     found = []
     for name in query.distinct_fields:
         if name in query.annotation_select:
-            found.append(sortable(query.annotation_select[name]))
+            found.append(sortable(compiler.as_key(query.annotation_select[name])))
             continue
         _, targets, alias, joins, path, _, transform = compiler._setup_joins(
             name.split(LOOKUP_SEP), query.get_meta(), None

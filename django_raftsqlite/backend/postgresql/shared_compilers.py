@@ -5,11 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any
+from typing import Any, Final
 
 from django.core.exceptions import EmptyResultSet, FullResultSet
-from django.db.models import Value
+from django.db.models import IntegerField, Value
 from django.db.models.expressions import Col, Ref
+from django.db.models.sql.compiler import PositionRef
 
 from ...core.common.properties import cached_property
 from ...core.sqlite.text import has_keyword, masked
@@ -17,10 +18,14 @@ from .assignment import Assigning
 from .converters import converters_of
 from .expressions import decimals, quick_decimals, types
 from .expressions.casts import coerced
+from .expressions.containers import refuse_mixed_arrays
 from .expressions.memo import with_memo
-from .expressions.sql import fill, ordinary
+from .expressions.sql import fill, ordinary, replaced
 from .shortcuts import Shortcut
 from .translations import Sql
+
+_CONSTANTS: Final = frozenset(("NULL", "0", "%s"))
+"""The SQL that Django selects in place of an expression whose value it knows."""
 
 
 class KnowingForms:
@@ -91,6 +96,29 @@ class SelectingExactly(KnowingForms):
         is_final = not (self.query.distinct or self.query.subquery)
         return (quick_decimals.for_result if is_final else quick_decimals.exact)(node, self)
 
+    def _order_by_pairs(self) -> Any:
+        pairs = super()._order_by_pairs()  # type: ignore[misc]
+        if not self.query.annotations or self.query.combinator:
+            return pairs
+        return [(self._with_known_column(term), is_ref) for term, is_ref in pairs]
+
+    def _with_known_column(self, term: Any) -> Any:
+        reference = term.expression
+        if type(reference) is not PositionRef:
+            return term
+        (source,) = reference.get_source_expressions()
+        known = self.as_key(source)
+        return term if known is source else replaced(term, expression=replaced(reference, source=known))
+
+    def as_key(self, selected: Any) -> Any:
+        """Return what sorts and groups like a selected expression: the expression, or NULL for a constant column.
+
+        Django selects a constant for a sum with an empty filter, for example. Compiling that sum again for an order
+        would raise EmptyResultSet, and the query would find no rows.
+        """
+        is_constant = any(node is selected and sql in _CONSTANTS for node, (sql, _), _ in self.select)
+        return Value(None, IntegerField()) if is_constant and type(selected) is not Value else selected
+
     def get_group_by(self, select: Any, order_by: Any) -> Any:
         if self.selects_exactly and self.query.group_by is not None:
             select = [self._grouped_as_number(*column) for column in select]
@@ -123,6 +151,7 @@ class SelectingExactly(KnowingForms):
         found = {}
         for place, column in enumerate(zip(*self._parts, strict=False)):
             nodes = [node for node, _, _ in column]
+            refuse_mixed_arrays(nodes)
             each_type = {types.type_of(node) for node in nodes}
             common = types.common_type(each_type)
             if common.kind == "numeric":

@@ -458,3 +458,9 @@ def test_a_check_refuses_a_schema_that_sqlite_would_get_wrong() -> None:
     found = [(each.id, each.msg) for each in plain_schemas.of_model(Share)]
     assert [each for each, _ in found] == ["raftsqlite.E060", "raftsqlite.E060", "raftsqlite.E061"]
     assert all(name in message for name, (_, message) in zip(("wrong", "divides", "skipped"), found, strict=True))
+
+
+def test_groups_are_sorted_by_a_sum_of_no_row(rows: Any) -> None:
+    rows.bulk_create([Entry(n=2, price=1), Entry(n=1, price=1)])
+    totals = rows.values_list("n").annotate(paid=Sum("price", filter=Q(id__in=[]))).order_by("paid", "n")
+    assert list(totals) == [(1, None), (2, None)]

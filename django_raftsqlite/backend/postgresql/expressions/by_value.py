@@ -6,10 +6,10 @@ from copy import copy
 from typing import Any
 
 from django.core.exceptions import EmptyResultSet
-from django.db.models import BinaryField, Count, OrderBy, TextField, lookups
+from django.db.models import BinaryField, Case, Count, OrderBy, TextField, lookups
 from django.db.models.expressions import ColPairs, ExpressionList, Ref
 from django.db.models.fields import json as keys
-from django.db.models.functions import Greatest, Least, NullIf
+from django.db.models.functions import Coalesce, Greatest, Least, NullIf
 from django.db.models.sql.compiler import PositionRef
 
 from ...functions import arrays
@@ -27,10 +27,10 @@ from ..containers import (
     stored_array,
 )
 from ..translations import Sql, translates
-from .containers import array_operand, is_constructor
+from .containers import array_operand, is_constructor, refuse_mixed_arrays
 from .json import constant, document, is_cheap, located, parameter
 from .sql import NO_COLLATION, OPERATORS, PartitionKey, Rewritten, argument, call, fill, ordinary, refusal, replaced
-from .types import TEXT, rule_for, type_of_field
+from .types import TEXT, branches, rule_for, type_of_field
 
 _MOST_SPELLINGS = 64
 _MOST_PARAMETERS = 10_000
@@ -90,6 +90,12 @@ def _operand(value: Any, node: Any, compiler: Any) -> Sql:
     if not hasattr(value, "as_sql"):
         return parameter(_text_of(value, node, compiler))
     return document(value, compiler) if is_json(field) else array_operand(value, field, compiler, limits=False)
+
+
+@translates(Case, Coalesce, Greatest, Least, NullIf)
+def _mixed_arrays(node: Any, _compiler: Any) -> None:
+    if is_array(field_of(node)):
+        refuse_mixed_arrays(branches(node))
 
 
 @translates(keys.KeyTransformExact, keys.KeyTransformIn, keys.KeyTransformNumericLookupMixin)
@@ -234,6 +240,7 @@ class GroupingByValue:
     """The part of the compiler of SELECT that treats equal JSON values as one, such as 1 and 1.0."""
 
     query: Any
+    as_key: Any
 
     def collapse_group_by(self, expressions: Any, having: Any) -> list[Any]:
         # For a list in a lookup on an aggregate, Django groups by PostgreSQL's `ARRAY[...]`.
@@ -246,7 +253,7 @@ class GroupingByValue:
         query = self.query
         if query.group_by is not None or not query.distinct or query.distinct_fields:
             return super().get_group_by(select, order_by)  # type: ignore[misc]
-        columns = [each for each, _, _ in select]
+        columns = [self.as_key(each) for each, _, _ in select]
         # An OrderBy among the columns is a sort key, which is already the same for equal values.
         merged = [not isinstance(each, OrderBy) and is_json(field_of(each)) for each in columns]
         if (

@@ -22,7 +22,7 @@ from ..containers import (
 from ..translations import Sql, translates
 from .json import SPACED, document, parameter
 from .sql import Rewritten, argument, call, fill, ordinary, refusal, replaced
-from .types import NUMBERS, type_of, type_of_field
+from .types import NUMBERS, OTHER, type_of, type_of_field
 
 
 def _field_of_elements(values: Any) -> Any:
@@ -135,6 +135,14 @@ def _cast(node: Any, compiler: Any) -> Sql | None:
 def _operator(node: Any, _compiler: Any) -> None:
     if is_container(field_of(node.lhs)) or is_container(field_of(node.rhs)):
         raise refusal(f"the operator {node.connector} on JSON or arrays", "Cast a key, or compute in Python.")
+
+
+def refuse_mixed_arrays(nodes: list[Any]) -> None:
+    """Refuse a choice between arrays of different types, since all would be read like the first."""
+    fields = (field_of(each) for each in nodes if type(each) is not Value or each.value)
+    found = {type_of_field(element_field(each))._replace(bits=0) for each in fields if is_array(each)}
+    if len(found - {OTHER}) > 1:
+        raise refusal("a choice between arrays of different types", "Cast them to one type.")
 
 
 @translates(ConcatPair)
