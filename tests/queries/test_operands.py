@@ -170,8 +170,9 @@ def test_a_text_constant_is_read_as_the_integer_that_a_function_takes(databases:
     assert databases.same(lambda: meetings().values_list(*texts)[0], Meeting).value == ["A", "bc", "a "]
 
 
-def test_a_duration_is_not_divided_by_a_date(databases: Databases) -> None:
-    quotient = Cast(CombinedExpression(F("length"), "/", F("day")), models.TextField())
+@pytest.mark.parametrize("divisor", ["day", "clock"])
+def test_a_duration_is_not_divided_by_a_date_or_a_time(databases: Databases, divisor: str) -> None:
+    quotient = Cast(CombinedExpression(F("length"), "/", F(divisor)), models.TextField())
     theirs, ours = databases.answers(lambda: list(meetings().values_list(quotient)), Meeting)
     assert isinstance(theirs.error, ProgrammingError)
     assert isinstance(ours.error, NotSupportedError)

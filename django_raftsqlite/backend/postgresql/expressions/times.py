@@ -42,7 +42,7 @@ def _plain_arithmetic(nodes: list[Any], symbol: str, compiler: Any) -> Sql | Non
     """Return the SQL that the kinds of the two operands ask for, or refuse a pair that PostgreSQL lacks."""
     left, right = (type_of(each).kind for each in nodes)
     first = ordinary(nodes[0], compiler)
-    if left == "duration" and symbol in {"*", "/"} and right not in {"duration", *MOMENTS}:
+    if left == "duration" and symbol in {"*", "/"} and right in {*types.NUMBERS, "unknown", "other"}:
         return fill(f"pg1_scale({{0}}, '{symbol}', {{1}})", first, as_float(nodes[1], compiler))
     second = ordinary(nodes[1], compiler)
     if symbol == "-" and left in MOMENTS and right in MOMENTS:
