@@ -15,7 +15,7 @@ from unittest.mock import patch
 
 from django.core.exceptions import EmptyResultSet, FieldError, ObjectDoesNotExist, ValidationError
 from django.db import DataError, IntegrityError, NotSupportedError, OperationalError, ProgrammingError, connection
-from django.db.models import Aggregate, CharField, FloatField, Func
+from django.db.models import Aggregate, CharField, FloatField, Func, lookups
 from django.db.models.sql.where import WhereNode
 
 from .databases import Answer
@@ -116,6 +116,7 @@ REFUSALS = {
     ),
     "a part or the text of a computed duration": "The parts or the text of a summed or scaled duration",
     "a cast from text to duration": "a cast from text to a duration",
+    "(date|time|timestamp|duration) [-+] text ": "even an implicit one",
     "the operator (&|[|]|#|<<|>>) on (decimals|floats)": "A bitwise operator on a decimal or float",
     "turning the type .* into text in the SQL of": "A template that turns a value into another text",
     r"(MD5|SHA\d+|StringAgg) on the type binary": "`StringAgg` and the hash functions of bytes",
@@ -271,7 +272,7 @@ def _invalid_on_postgresql(difference: Difference) -> bool:
 @listed("Values that SQLite cannot hold")
 def _beyond_sqlite(difference: Difference) -> bool:
     error = difference.seen.error
-    if isinstance(error, DataError) and ", because SQLite " in str(error):
+    if isinstance(error, DataError) and re.search(", because SQLite |the year must be from 1 to 9999", str(error)):
         return True
     in_array = re.search(r"ArrayAgg\(|ArraySubquery\(", difference.tree.code)
     return bool(in_array) and difference.differs_only(
@@ -300,16 +301,25 @@ def _same_in_a_wider_type(left: Any, right: Any) -> bool:
     return as_moment or (type(left) is not type(right) and left == right)
 
 
+class _Repeating(list[Any]):
+    """A stand-in for the set with which Django removes a list's equal values."""
+
+    def discard(self, value: Any) -> None:
+        self[:] = [each for each in self if each is not value]
+
+
 @listed("Slips in Django's SQL for PostgreSQL")
 def _slips(difference: Difference) -> bool:
     """Django writes the day of the week as `EXTRACT(...) + 1` without parentheses, casts the values of bulk_update(),
-    which cuts a long text, and selects 0 for a condition that it knows to be false.
+    which cuts a long text, selects 0 for a condition that it knows to be false, and takes True in a list for 1.
     """
     code = difference.tree.code
     if "ExtractWeekDay(" in code and difference.vanishes_with(_weekdays_in_parentheses()):
         return True
     if "bulk_update(" in code and "value too long" in str(difference.seen.error):
         return difference.vanishes_with(patch.object(CharField, "cast_db_type", return_value="varchar"))
+    if re.search(r"data\w*__in", code) and difference.vanishes_with(patch.object(lookups, "OrderedSet", _Repeating)):
+        return True
     no_positions = re.sub(r"(Value\(\d+\))(?=\.(?:asc|desc)\()", r"Cast(\1, BigIntegerField())", code)
     if no_positions != code and difference.answers(no_positions)[0] == difference.seen:
         return True  # PostgreSQL takes a constant in ORDER BY for the position of a column

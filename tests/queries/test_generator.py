@@ -86,6 +86,11 @@ def test_a_listed_difference_passes_where_django_knows_the_answer(runner: Runner
     assert kind in runner.run_seed(seed).kind
 
 
+@pytest.mark.parametrize("seed", [342669547, 342671219, 700006404, 810015293, 920005795])
+def test_a_rare_case_of_a_listed_difference_passes(runner: Runner, seed: int) -> None:
+    assert runner.run_seed(seed).kind in RULES
+
+
 def test_either_mistake_of_a_query_with_two_may_be_named(runner: Runner) -> None:
     both = "SearchQuery('(', search_type='raw') | SearchQuery(F('title'))"
     assert _kind(runner, f"Article.objects.values_list({both})") in RULES
