@@ -72,12 +72,17 @@ def test_a_value_is_written_by_its_own_type(databases: Databases, name: str) -> 
     assert databases.same(written, Sale).error is None
 
 
+def united(one: Any, other: Any) -> Any:
+    rows = Sale.objects.order_by()
+    return rows.values_list(one).union(rows.values_list(other)).order_by()
+
+
 @pytest.mark.parametrize(
     "choose",
     [
         lambda one, other: Sale.objects.values_list(Coalesce(one, other)),
         lambda one, other: Sale.objects.values_list(Greatest(one, other)),
-        lambda one, other: Sale.objects.values_list(one).order_by().union(Sale.objects.values_list(other).order_by()),
+        united,
     ],
 )
 def test_arrays_of_two_types_are_refused_until_they_are_cast_to_one(databases: Databases, choose: Any) -> None:
