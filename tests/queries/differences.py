@@ -260,7 +260,9 @@ def _invalid_on_postgresql(difference: Difference) -> bool:
     if error is None and isinstance(ours, NotSupportedError):  # Django sends no query whose filter it knows is false
         if re.search(r"Extract\w+ on the type time ", str(ours)):  # PostgreSQL checks the unit only beside a value
             return all(row == [None] for row in difference.expected.value)
-        if isinstance(difference.on_postgresql(_known_conditions_sent()).error, ProgrammingError):
+        theirs = difference.on_postgresql(_known_conditions_sent()).error
+        lacks_it = isinstance(theirs, ProgrammingError) and re.search("(function|operator).* not exist", str(theirs))
+        if lacks_it and re.search(" on the type |PostgreSQL lacks it", str(ours)):  # both object to an operand's type
             return True
         errors = ((expected.error, seen.error) for _, expected, seen in difference.parts)
         return any(isinstance(theirs, ProgrammingError) and str(seen) == str(ours) for theirs, seen in errors)
@@ -269,11 +271,20 @@ def _invalid_on_postgresql(difference: Difference) -> bool:
     return without_digits or in_django or isinstance(error, ProgrammingError | NotSupportedError)
 
 
+def _is_beyond_pythons_years(answer: Answer) -> bool:
+    """Return whether PostgreSQL has computed a time that psycopg cannot read."""
+    return isinstance(answer.error, DataError) and bool(re.search(r"too (large|small) \(", str(answer.error)))
+
+
 @listed("Values that SQLite cannot hold")
 def _beyond_sqlite(difference: Difference) -> bool:
     error = difference.seen.error
-    if isinstance(error, DataError) and re.search(", because SQLite |the year must be from 1 to 9999", str(error)):
+    if isinstance(error, DataError) and ", because SQLite " in str(error):
         return True
+    if isinstance(error, DataError) and "the year must be from 1 to 9999" in str(error):
+        aliases = re.findall(r"\.(?:alias|annotate)\(x=(.*?)\)\.[a-z]", difference.tree.code)
+        answers = [difference.answers(f"Item.objects.values_list({each})")[0] for each in aliases]
+        return any(map(_is_beyond_pythons_years, [*answers, *(expected for _, expected, _ in difference.parts)]))
     in_array = re.search(r"ArrayAgg\(|ArraySubquery\(", difference.tree.code)
     return bool(in_array) and difference.differs_only(
         lambda left, right: (
