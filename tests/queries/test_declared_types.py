@@ -11,8 +11,17 @@ from django.contrib.postgres.aggregates import ArrayAgg, JSONBAgg
 from django.contrib.postgres.expressions import ArraySubquery
 from django.contrib.postgres.fields import ArrayField
 from django.db import NotSupportedError, models
-from django.db.models import ExpressionWrapper, F, Func, Subquery, Value
-from django.db.models.functions import Cast, Coalesce, ExtractSecond, Greatest, JSONArray, JSONObject, TruncDay
+from django.db.models import Case, ExpressionWrapper, F, Func, Subquery, Value, When, Window
+from django.db.models.functions import (
+    Cast,
+    Coalesce,
+    ExtractSecond,
+    FirstValue,
+    Greatest,
+    JSONArray,
+    JSONObject,
+    TruncDay,
+)
 
 from .databases import Databases
 from .declared import model_of
@@ -70,6 +79,65 @@ def test_a_value_is_written_by_its_own_type(databases: Databases, name: str) -> 
         return collected, list(Sale.objects.values_list(*arrays, *in_json, *(Cast(each, TEXT) for each in arrays)))
 
     assert databases.same(written, Sale).error is None
+
+
+@pytest.mark.parametrize("name", VALUES)
+def test_elements_keep_their_type_wherever_their_array_is_passed_on(databases: Databases, name: str) -> None:
+    def passed_on() -> Any:
+        Sale.objects.create(day=date(2023, 12, 31))
+        sales = Sale.objects.annotate(all=of_each_row(VALUES[name]))
+        field = sales.query.annotations["all"].output_field
+        results = [
+            Case(When(count=3, then="all")),
+            Greatest("all", "all"),
+            Coalesce(Value(None, field), "all"),
+            Coalesce("all", Value([], field)),
+            Window(FirstValue("all")),
+            F("all__0_1"),
+            F("all__0"),
+            Func("all", "all", function="array_cat"),
+            Func("all", template="array_remove(%(expressions)s, NULL)"),
+            of_each_row(of_each_row(VALUES[name])),
+        ]
+        return [list(sales.values_list(each, Cast(each, TEXT), JSONObject(member=each))) for each in results]
+
+    assert databases.same(passed_on, Sale).error is None
+
+
+@pytest.mark.parametrize("column", ["price", "count"])
+@pytest.mark.parametrize("number", [Decimal("1.555"), 1.555, 2])
+def test_no_number_is_rounded_to_the_type_of_the_array_that_it_joins(
+    databases: Databases, column: str, number: Any
+) -> None:
+    array = of_each_row(F(column))
+    field = ArrayField(Sale._meta.get_field(column).clone())
+    results = [
+        Case(When(count=0, then=array), default=Value([number]), output_field=field),
+        Func(array, Value(number), function="array_append", output_field=field),
+        Func(array, Value([number]), function="array_cat", output_field=field),
+        Func(array, of_each_row(F("rate")), function="array_cat", output_field=field),
+    ]
+
+    def numbers() -> Any:
+        Sale.objects.create()
+        found = Sale.objects.values_list(*results).get()
+        return [[each.normalize() if isinstance(each, Decimal) else each for each in result] for result in found]
+
+    assert databases.same(numbers, Sale).error is None
+
+
+@pytest.mark.parametrize(
+    "mixed",
+    [
+        Coalesce(of_each_row(F("count")), Value(["2"])),
+        Coalesce(of_each_row(F("day")), of_each_row(TruncDay("day"))),
+        Func(of_each_row(F("day")), F("at"), function="array_append", output_field=ArrayField(models.DateField())),
+    ],
+)
+def test_elements_that_would_be_stored_in_two_forms_are_refused(databases: Databases, mixed: Any) -> None:
+    theirs, ours = databases.answers(lambda: list(Sale.objects.values_list(mixed)), Sale)
+    assert theirs.error is None
+    assert isinstance(ours.error, NotSupportedError)
 
 
 def united(one: Any, other: Any) -> Any:

@@ -13,8 +13,6 @@ import django.db
 from django.conf import settings
 from django.db.models import DurationField, Field, JSONField, Value
 from django.db.models.expressions import Col
-from django.db.models.functions import Coalesce
-from django.db.models.sql import Query
 
 from ...core import exceptions
 from ...core.common.interruptions import suppress
@@ -26,14 +24,11 @@ from .expressions.types import (
     MOMENTS,
     NUMBERS,
     SIMPLE_FIELDS,
-    WRAPPED,
-    Type,
     column_field,
     declared_field,
     passed_on,
-    rule_for,
-    selected,
     type_of,
+    type_of_elements,
     type_of_field,
 )
 
@@ -118,14 +113,6 @@ def datetime_type(connection: Any) -> str:
     return f"datetime({connection.timezone_name if connection else default_zone})"
 
 
-def type_of_elements(array: Any) -> Type:
-    """Return the type of an array expression's innermost elements. Collected values keep their own type."""
-    source = _collected(array)
-    if source is None or is_array(field_of(source)):
-        return type_of_field(element_field(field_of(array)))
-    return type_of(source)
-
-
 def written_type(array: Any, connection: Any) -> str:
     """Return the :func:`element_type` by which an array expression becomes text or JSON."""
     field = field_of(array)
@@ -150,19 +137,6 @@ def stored(prepared: Any, field: Any) -> Any:
     if is_array(field):
         return stored_array(prepared, field)
     return prepared if type(field) is JSONField else computed(jsonb.canonical, prepared)  # a subclass may dump itself
-
-
-def _collected(node: Any) -> Any:
-    """Return the expression whose values ArrayAgg or ArraySubquery collects, or None for any other array."""
-    if getattr(node, "function", None) == "ARRAY_AGG":
-        return node.source_expressions[0]
-    if str(getattr(node, "template", "")).startswith("ARRAY(") and hasattr(node, "query"):
-        return node.query
-    if isinstance(node, Coalesce):
-        return _collected(node.source_expressions[0])
-    if isinstance(node, Query):
-        return next(map(_collected, selected(node)), None)
-    return _collected(unwrap(node)) if node is not None and (unwrap := rule_for(WRAPPED, node)) else None
 
 
 class ContainerOperations:

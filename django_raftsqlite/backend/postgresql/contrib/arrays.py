@@ -12,11 +12,12 @@ from django.db.models.expressions import Col
 
 from ...functions import arrays
 from ...functions.text import glob_of_text
-from ..containers import element_type, field_of, is_array, stored_array
+from ..containers import field_of, is_array, stored_array
 from ..expressions.collecting import collected
 from ..expressions.containers import array_operand, element, is_constructor
 from ..expressions.json import parameter
 from ..expressions.sql import Rewritten, call, fill, joined
+from ..expressions.types import type_of
 from ..translations import Sql, translates
 
 array: Any = array_module  # the type stubs lack most of its classes
@@ -76,6 +77,7 @@ def _length(node: Any, compiler: Any) -> Sql:
 @translates(array.IndexTransform)
 def _index(node: Any, compiler: Any) -> Sql:
     field = node.output_field
+    cast = _INDEXED.get(type_of(node).kind, "{}")
     positions: list[int] = []
     while isinstance(node, array.IndexTransform):
         node, positions = node.lhs, [int(node.index) - 1, *positions]
@@ -84,7 +86,7 @@ def _index(node: Any, compiler: Any) -> Sql:
     if is_array(field) or not all(0 <= each < 2**31 for each in positions):
         positions = [2**31 - 1]  # PostgreSQL gives NULL, also for a part of a nested array
     template = f"({{0}} ->> '${''.join(f'[{each}]' for each in positions)}')"
-    return fill(_INDEXED.get(element_type(field, limits=False), "{}").format(template), compiler.compile(node))
+    return fill(cast.format(template), compiler.compile(node))
 
 
 @translates(array.SliceTransform)

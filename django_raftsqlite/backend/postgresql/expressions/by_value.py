@@ -6,7 +6,7 @@ from copy import copy
 from typing import Any
 
 from django.core.exceptions import EmptyResultSet
-from django.db.models import BinaryField, Case, Count, OrderBy, TextField, lookups
+from django.db.models import BinaryField, Case, Count, OrderBy, TextField, Value, lookups
 from django.db.models.expressions import ColPairs, ExpressionList, Ref
 from django.db.models.fields import json as keys
 from django.db.models.functions import Coalesce, Greatest, Least, NullIf
@@ -27,7 +27,13 @@ from ..containers import (
     stored_array,
 )
 from ..translations import Sql, translates
-from .containers import array_operand, is_constructor, refuse_mixed_arrays
+from .containers import (
+    array_operand,
+    is_constructor,
+    refuse_mixed_arrays,
+    refuse_mixed_elements,
+    refuse_texts_as_elements,
+)
 from .json import constant, document, is_cheap, located, parameter
 from .sql import NO_COLLATION, OPERATORS, PartitionKey, Rewritten, argument, call, fill, ordinary, refusal, replaced
 from .types import TEXT, branches, rule_for, type_of_field
@@ -95,7 +101,9 @@ def _operand(value: Any, node: Any, compiler: Any) -> Sql:
 @translates(Case, Coalesce, Greatest, Least, NullIf)
 def _mixed_arrays(node: Any, _compiler: Any) -> None:
     if is_array(field_of(node)):
-        refuse_mixed_arrays(branches(node))
+        refuse_mixed_arrays([each for each in branches(node) if type(each) is not Value])
+        refuse_mixed_elements(node)
+        refuse_texts_as_elements(node, branches(node))
 
 
 @translates(keys.KeyTransformExact, keys.KeyTransformIn, keys.KeyTransformNumericLookupMixin)

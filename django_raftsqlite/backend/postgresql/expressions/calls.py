@@ -31,8 +31,8 @@ _RESULTS: Final[dict[str, Any]] = {
     **dict.fromkeys(("date_trunc", "now"), models.DateTimeField()),
     "date_part": _FLOAT,
 }
-_OF_ARGUMENT: Final = ("array_append", "array_cat", "array_remove")
-_NAMES: Final = frozenset((*_RESULTS, *_OF_ARGUMENT, "string_to_array"))
+OF_ARGUMENT: Final = ("array_append", "array_cat", "array_remove")
+_NAMES: Final = frozenset((*_RESULTS, *OF_ARGUMENT, "string_to_array"))
 _MENTIONS: Final = re.compile("|".join(_NAMES), re.IGNORECASE)
 _PASSING_ON: Final = frozenset(("", "abs", "coalesce", "max", "min", "nullif"))
 
@@ -141,7 +141,7 @@ def function_of(node: Any) -> str:
 
 def result_of(name: str, arguments: Iterable[Any]) -> Any:
     """Return the field of an everyday function's result, given those of its arguments, or None if it is unknown."""
-    if name in _OF_ARGUMENT:
+    if name in OF_ARGUMENT:
         return next((each for each in arguments if hasattr(each, "base_field")), None)
     return array_of(_TEXT) if name == "string_to_array" else _RESULTS.get(name)
 

@@ -22,7 +22,7 @@ from ..containers import (
 from ..translations import Sql, translates
 from .json import SPACED, document, parameter
 from .sql import Rewritten, argument, call, fill, ordinary, refusal, replaced
-from .types import NUMBERS, OTHER, type_of, type_of_field
+from .types import NUMBERS, OTHER, TEXT, kinds_of_elements, type_of, type_of_elements, type_of_field
 
 
 def _field_of_elements(values: Any) -> Any:
@@ -44,7 +44,7 @@ def _array_value(node: Any, compiler: Any) -> Sql | None:
     if is_array(field):
         prepare = field.get_db_prep_save if node.for_save else field.get_db_prep_value
         return parameter(stored_array(prepare(node.value, compiler.connection), field))
-    if field is None and isinstance(node.value, list):  # psycopg sends a list as an array
+    if is_untyped_list(node):
         field = _field_of_elements(node.value)
         return parameter(stored_array(_prepared(node.value, field, compiler.connection), field, limits=False))
     return None
@@ -54,7 +54,7 @@ def element(node: Any, compiler: Any) -> Sql:
     """Compile an expression as an argument of `json_array()` or `json_group_array()` that builds an array."""
     field = field_of(node)
     sql = argument(node, compiler)
-    if is_array(field) or (field is None and isinstance(getattr(node, "value", None), list)):
+    if is_array(field) or is_untyped_list(node):
         return fill("json({0})", sql)
     if type_of_field(field).kind == "binary":
         return fill("rtrim(substr(nullif(quote({0}), 'NULL'), 3), '''')", sql)
@@ -137,12 +137,35 @@ def _operator(node: Any, _compiler: Any) -> None:
         raise refusal(f"the operator {node.connector} on JSON or arrays", "Cast a key, or compute in Python.")
 
 
+def is_untyped_list(node: Any) -> bool:
+    """Return whether a node is a list without an ``output_field``, which psycopg sends as an array."""
+    return isinstance(node, Value) and isinstance(node.value, list) and field_of(node) is None
+
+
+def _mixed_arrays() -> Exception:
+    return refusal("a choice between arrays of different types", "Cast them to one type.")
+
+
 def refuse_mixed_arrays(nodes: list[Any]) -> None:
-    """Refuse a choice between arrays of different types, since all would be read like the first."""
-    fields = (field_of(each) for each in nodes if type(each) is not Value or each.value)
-    found = {type_of_field(element_field(each))._replace(bits=0) for each in fields if is_array(each)}
-    if len(found - {OTHER}) > 1:
-        raise refusal("a choice between arrays of different types", "Cast them to one type.")
+    """Refuse a choice between arrays of different types, since all would be read alike."""
+    filled = (each for each in nodes if type(each) is not Value or each.value)
+    arrays = (each for each in filled if is_array(field_of(each)) or is_untyped_list(each))
+    if len({type_of_elements(each)._replace(bits=0) for each in arrays} - {OTHER}) > 1:
+        raise _mixed_arrays()
+
+
+def refuse_texts_as_elements(array: Any, nodes: list[Any]) -> None:
+    """Refuse a list of texts as a choice for an array of another type, since the texts would stay as they are."""
+    has_texts = any(is_untyped_list(each) and type_of_field(_field_of_elements(each.value)) == TEXT for each in nodes)
+    if has_texts and type_of_elements(array).kind not in {"text", "inet", "other"}:
+        raise _mixed_arrays()
+
+
+def refuse_mixed_elements(array: Any) -> None:
+    """Refuse an array whose elements would be stored in different forms. All numbers have the same form."""
+    kinds = kinds_of_elements(array)
+    if len(kinds) > 1 and not kinds <= {*NUMBERS}:
+        raise _mixed_arrays()
 
 
 @translates(ConcatPair)

@@ -12,15 +12,15 @@ from django.db.models.functions import Now
 
 from ....core.sqlite.text import masked, renamed
 from ...functions.everyday import SIGNATURES
-from ..containers import element_field, field_of, is_array, type_of_elements
+from ..containers import element_field, field_of, is_array
 from ..translations import Sql
 from . import calls, casts, formulas
 from .calls import is_the_projects, text_of
-from .containers import array_operand, container_text
+from .containers import array_operand, container_text, is_untyped_list, refuse_mixed_elements
 from .json import document
 from .now import CLOCKS, now_sql
 from .sql import argument, by_django, call, fill, ordinary
-from .types import UNKNOWN, type_of, type_of_field
+from .types import MOMENTS, NUMBERS, UNKNOWN, type_of, type_of_elements, type_of_field
 
 _JSONB_SET: Final = re.compile(r"\bjsonb_set(?=\s*\()", re.IGNORECASE)
 _UNREAD: Final = models.Value(None)
@@ -45,6 +45,8 @@ def _plain_call(node: Any, compiler: Any) -> Sql | None:
     if name not in SIGNATURES or is_the_projects(called, compiler.connection):
         return None
     nodes = node.source_expressions
+    if name in calls.OF_ARGUMENT:
+        refuse_mixed_elements(node)
     if (name != called and _has_sqlites_path(nodes[1:2])) or not (parts := _arguments(name, nodes, node, compiler)):
         return None
     return fill("CAST({0} AS INTEGER)" if is_cast(node) else "{0}", call(name, *parts))
@@ -128,11 +130,20 @@ def _operand(letter: str, node: Any, compiler: Any, *, array: Any, as_texts: boo
     if letter == "A" and array is not None:
         if as_texts and is_array(field_of(node)) and type_of_elements(node).kind not in {"text", "integer", "other"}:
             return container_text(node, compiler)
+        if _keeps_its_type(node, array):
+            return ordinary(node, compiler)
         return array_operand(node, array, compiler, limits=False)
     if letter == "E" and array is not None and type_of(node) == UNKNOWN and not is_null:
         target = type_of_field(element_field(array))
         return document(node, compiler) if target.kind == "json" else casts.convert(node, compiler, target)
     return ordinary(node, compiler)
+
+
+def _keeps_its_type(node: Any, array: Any) -> bool:
+    """Return whether an array has other numbers or moments than a field declares. Converting could cut them."""
+    kinds = {type_of_elements(node).kind, type_of_field(element_field(array)).kind}
+    holds_elements = is_untyped_list(node) or is_array(field_of(node))
+    return holds_elements and len(kinds) > 1 and (kinds <= {*NUMBERS} or kinds <= {*MOMENTS})
 
 
 def _clock(node: Any, compiler: Any) -> Sql | None:

@@ -20,11 +20,11 @@ from django.db.models.sql import Query
 from ....core.common.authorship import is_djangos
 from ....core.sqlite.text import masked
 from ...functions import json as jsonb
-from ..containers import computed, datetime_type, field_of, is_array, is_json, stored, type_of_elements, written_type
+from ..containers import computed, datetime_type, field_of, is_array, is_json, stored, written_type
 from ..translations import Sql, translates, writes_own_sql
 from .casts import as_text
 from .sql import argument, call, fill, joined, ordinary
-from .types import MOMENTS, NUMBERS, TIMESTAMP, selected, type_of, type_of_field
+from .types import MOMENTS, NUMBERS, TIMESTAMP, selected, type_of, type_of_elements, type_of_field
 
 SPACED = "replace(replace(json_pretty({0}, ''), ',' || char(10), ', '), char(10), '')"
 """The template that adds the spaces of PostgreSQL's text to a canonical text."""

@@ -299,6 +299,87 @@ def _of_branches(nodes: list[Any]) -> Type | None:
     return None if found in {OTHER, UNKNOWN} else found
 
 
+# ---- the elements of arrays
+
+
+@memoized
+def type_of_elements(array: Any) -> Type:
+    """Return the type of an array expression's innermost elements. Decimals get the places that all of them need."""
+    found = {each for origin in _origins(array) for each in _types_in(origin)} - {OTHER, UNKNOWN}
+    common = common_type(found)
+    places = [each.places for each in found]
+    if common.kind == "numeric" and None not in places:
+        return Type("numeric", max(each or 0 for each in places))
+    return OTHER if common == UNKNOWN else common
+
+
+def kinds_of_elements(array: Any) -> set[str]:
+    """Return the known kinds of the values that an array expression may hold."""
+    origins = (each for each in _origins(array) if not _is_empty(each))
+    return {each.kind for origin in origins for each in _types_in(origin)} - {"other", "unknown"}
+
+
+def _is_array(node: Any) -> bool:
+    return hasattr(column_field(declared_field(node)), "base_field")
+
+
+def _is_empty(node: Any) -> bool:
+    return type(node) is models.Value and (node.value is None or node.value == [])
+
+
+def _origins(node: Any) -> list[Any]:
+    """Return the values that an array collects, and the columns, constants and casts whose elements it takes."""
+    sources = _sources_of_elements(node) if _is_array(node) else []
+    return [origin for source in sources for origin in _origins(source)] or [node]
+
+
+def _types_in(origin: Any) -> set[Type]:
+    """Return the types that one of :func:`_origins` adds. A collected value keeps its own type."""
+    if not _is_array(origin):
+        is_list = type(origin) is models.Value and isinstance(origin.value, list)
+        return _types_in_list(origin.value) if is_list and declared_field(origin) is None else {type_of(origin)}
+    field = column_field(declared_field(origin))
+    while hasattr(field, "base_field"):
+        field = column_field(field.base_field)
+    found = type_of_field(field)
+    return {Type("numeric", 0) if found.kind == "numeric" and _is_empty(origin) else found}
+
+
+def _types_in_list(value: Any) -> set[Type]:
+    """Unlike a single float, which psycopg writes as a decimal, a list of floats keeps that type."""
+    if isinstance(value, list):
+        return {each for inner in value for each in _types_in_list(inner)}
+    return {FLOAT if isinstance(value, float) else type_of(models.Value(value))}
+
+
+def _sources_of_elements(array: Any) -> list[Any]:
+    """Return the values and the other arrays of which an array is made, or none if only its field tells its type."""
+    if getattr(array, "function", None) == "ARRAY_AGG":
+        return [array.source_expressions[0]]
+    if str(getattr(array, "template", "")).startswith("ARRAY(") and hasattr(array, "query"):
+        return [array.query]
+    if _is_subscript(array):
+        return [array.lhs]
+    if isinstance(array, models.Func) and calls.function_of(array) in calls.OF_ARGUMENT:
+        adds_all = formulas.plain_call(array) in {"array_append", "array_cat"}
+        return [each for each in array.source_expressions if adds_all or _is_array(each)]
+    return passed_on(array)
+
+
+def _is_subscript(node: Any) -> bool:
+    """Return whether a node is an index or a slice of an array. Importing their classes would need psycopg."""
+    kind = type(node)
+    is_of_arrays = kind.__module__ == "django.contrib.postgres.fields.array"
+    return is_of_arrays and kind.__name__ in {"IndexTransform", "SliceTransform"}
+
+
+def _indexed(node: Any) -> Type | None:
+    if not _is_subscript(node) or _is_array(node):
+        return None
+    found = type_of_elements(node.lhs)
+    return found if found.kind in {*NUMBERS, *MOMENTS} else None
+
+
 # ---- arithmetic
 
 
@@ -412,6 +493,7 @@ _RULES: Final[dict[type, Callable[[Any], Type | None]]] = {
     **dict.fromkeys(TRIGONOMETRIC, lambda _: FLOAT),
     functions.Extract: lambda node: Type("numeric", 6 if node.lookup_name.lower() in {"epoch", "second"} else 0),
     TruncBase: _truncated,
+    models.Transform: _indexed,
     models.Sum: _sum,
     **dict.fromkeys((models.Avg, models.StdDev, models.Variance), _mean),
     **dict.fromkeys((models.Count, functions.Rank, functions.DenseRank, functions.RowNumber), lambda _: BIGINT),
