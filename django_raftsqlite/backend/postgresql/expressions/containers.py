@@ -143,7 +143,10 @@ def is_untyped_list(node: Any) -> bool:
 
 
 def _mixed_arrays() -> Exception:
-    return refusal("a choice between arrays of different types", "Cast them to one type.")
+    return refusal(
+        "a choice between arrays of different types, or a mix of their elements",
+        "Cast them to one type, with the same decimal places. This includes a default and an appended value.",
+    )
 
 
 def refuse_mixed_arrays(nodes: list[Any]) -> None:
