@@ -26,8 +26,8 @@ def new_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[NewC
     """Makes clusters, not yet started; all their processes end with the test."""
     made = request.node.stash.setdefault(_clusters, [])
 
-    def make(size: int = 3, **options: Any) -> Cluster:
-        cluster = Cluster(tmp_path / f"cluster{len(made)}", size, **options)
+    def make(size: int = 3, *, within: Path = tmp_path, **options: Any) -> Cluster:
+        cluster = Cluster(within / f"cluster{len(made)}", size, **options)
         made.append(cluster)
         return cluster
 

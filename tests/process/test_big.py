@@ -6,12 +6,16 @@ RAFTSQLITE_BIG=1 runs them in full size: 100,000 rows, 50 MB, a million rows. Th
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator
 from concurrent.futures import Future
+from contextlib import nullcontext
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.support.marks import soak
+from tests.support.scratch import scratch_folder
 
 from .cluster import Cluster, ClusterNode, check_files, wait_until
 from .conftest import NewCluster
@@ -27,12 +31,19 @@ def scaled(full: int, small: int) -> int:
 
 
 @pytest.fixture
-def big(new_cluster: NewCluster) -> Cluster:
+def storage(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
+    """The folder of the nodes: on the disk, unless the test asks for "memory"."""
+    with scratch_folder() if getattr(request, "param", "disk") == "memory" else nullcontext(tmp_path) as folder:
+        yield folder
+
+
+@pytest.fixture
+def big(storage: Path, new_cluster: NewCluster) -> Cluster:
     """Three nodes with all tables, whose workers know the verbs of big_verbs."""
     # The author's own statements, which hold the lease before anything is sent, are not what this is about.
     # Nor are elections that the machine's own stalls cause, but in full size those of the real timeout are.
     options = {} if FULL else {"election_timeout": 3}
-    cluster = new_cluster(module="tests.process.big_worker", timeout=15, **options)
+    cluster = new_cluster(within=storage, module="tests.process.big_worker", timeout=15, **options)
     cluster.start()
     cluster[0].call("big_table")
     cluster.converge()
@@ -106,10 +117,18 @@ def test_one_value_may_have_fifty_megabytes(big: Cluster) -> None:
 
 @pytest.mark.skipif(not FULL, reason="a quarter of a gigabyte, three times")
 @pytest.mark.timeout(LONG)
-@pytest.mark.parametrize("number", [1, 25])
+@pytest.mark.parametrize(
+    ("number", "storage", "stable"),
+    [(1, "disk", False), (25, "disk", False), (25, "memory", True)],
+    indirect=["storage"],
+)
 @pytest.mark.own_target("test-big")
-def test_a_transaction_may_be_as_large_as_the_limit(big: Cluster, number: int) -> None:
-    """In one value, or in many statements, which take less memory."""
+def test_a_transaction_may_be_as_large_as_the_limit(big: Cluster, number: int, stable: bool) -> None:
+    """In one value, or in many statements, which take less memory.
+
+    No write fails. Only two things may cause an election (docs/settings.md): one such value stops the interpreter,
+    and a checkpoint of that size holds up the syncs of the log on the same disk.
+    """
     author = big.followers()[0]
     others = Others(big)
     size = 250 * MB
@@ -119,8 +138,7 @@ def test_a_transaction_may_be_as_large_as_the_limit(big: Cluster, number: int) -
         seconds = author.call(
             "insert_blobs", session="blob", tag="blob", size=size // number, number=number, wait=LONG
         )
-    # One such value stops the interpreter for longer than an election timeout (docs/settings.md).
-    others.check(f"{size // MB} MB in {number} statements", seconds, stable=number > 1)
+    others.check(f"{size // MB} MB in {number} statements", seconds, stable=stable)
     for node in big:
         assert rows(node, "SELECT sum(length(data)) FROM big") == [[size]]
 
