@@ -50,6 +50,7 @@ class FunctionRegistry:
         self._connection = connection
         self.search_seconds = APPLY_TIMEOUT_SECONDS if applies else TIMEOUT_SECONDS
         self._names: dict[tuple[str, int], Callable[..., Any] | None] = {}
+        self._cursors: weakref.WeakSet[apsw.Cursor] = weakref.WeakSet()
         self.extensions: list[Extension] = []
         self.impure: Names = frozenset()
         self.direct_only: Names = frozenset()
@@ -158,7 +159,16 @@ class FunctionRegistry:
                 f'OPTIONS["functions"] sets up an extension with execute({sql!r}): pass that SQL to '
                 "load_extension(..., setup=...) instead, so that members can compare it"
             )
+        self._cursors.add(cursor)
         return cursor
+
+    def close_cursors(self) -> None:
+        """End the statements of :meth:`execute` whose cursors are still held, as by a profiler that keeps frames.
+
+        SQLite replaces no function while a statement runs, and the statement's snapshot would hide later commits.
+        """
+        for cursor in list(self._cursors):
+            cursor.close(True)
 
     def may_register(self, sql: str) -> bool:
         """Return whether a statement calls a nondeterministic function of an extension.
@@ -332,6 +342,7 @@ def register(
     registry = FunctionRegistry(connection, applies=applies)
     for registrar in registrars:
         registrar(registry)
+        registry.close_cursors()
     counters = StatementCounters(connection)
     scalar: Callable[..., None] = connection.create_scalar_function
     scalar("random", _random, 0)

@@ -472,3 +472,17 @@ class TestErrors:
         for exception in (MemoryError(), KeyboardInterrupt()):
             with pytest.raises(type(exception)):
                 convert_error(exception)
+
+
+def test_a_cursor_that_outlives_its_registrar_holds_no_snapshot(connect: Callable[..., SQLiteConnection]) -> None:
+    """A sampling profiler keeps frames, and with them the cursor of which Django's registrar reads only one row."""
+    kept = []
+
+    def registrar(registry: FunctionRegistry) -> None:
+        kept.append(registry.execute("SELECT name FROM sqlite_schema"))
+        assert kept[0].fetchone() is not None
+
+    writer = connect()
+    other = connect(registrar)
+    writer.execute("CREATE TABLE later (id)")
+    assert value(other, "SELECT count(*) FROM later") == 0
