@@ -99,6 +99,7 @@ class DirectNode:
         self.config = config
         self.submitted: list[LoggedTransaction] = []
         self.before_close: list[Callable[[], object]] = []
+        self._lock_request = threading.RLock()  # close() waits for a lock's own thread, whose commit shows early
         self.watcher = DirectWatcher()
         self.admission = AdmissionControl()
         self.renewals = mock.Mock(add=lambda *_: None, forget=lambda _: None)  # no time passes for the lock manager
@@ -204,7 +205,8 @@ class DirectNode:
         elif not self._lease.acquire(timeout=timeout):
             raise LeaseTimeout("database is locked")
         try:
-            outcome = self._apply(Item(*SentLockRequest(wish).named(self._request(), 1)), solo=False)[0][1]
+            with self._lock_request:
+                outcome = self._apply(Item(*SentLockRequest(wish).named(self._request(), 1)), solo=False)[0][1]
         finally:
             if claim is None:
                 self._lease.release()
@@ -260,10 +262,11 @@ class DirectNode:
     def close(self) -> None:
         while self.before_close:
             self.before_close.pop()()
-        self._speculative.close()
-        self.views.close()
-        self._machine.close()
-        self.readers.close()
+        with self._lock_request:
+            self._speculative.close()
+            self.views.close()
+            self._machine.close()
+            self.readers.close()
 
     # ---- helpers for tests
 
