@@ -117,17 +117,12 @@ def test_one_value_may_have_fifty_megabytes(big: Cluster) -> None:
 
 @pytest.mark.skipif(not FULL, reason="a quarter of a gigabyte, three times")
 @pytest.mark.timeout(LONG)
-@pytest.mark.parametrize(
-    ("number", "storage", "stable"),
-    [(1, "disk", False), (25, "disk", False), (25, "memory", True)],
-    indirect=["storage"],
-)
+@pytest.mark.parametrize(("number", "storage"), [(1, "disk"), (25, "disk"), (25, "memory")], indirect=["storage"])
 @pytest.mark.own_target("test-big")
-def test_a_transaction_may_be_as_large_as_the_limit(big: Cluster, number: int, stable: bool) -> None:
+def test_a_transaction_may_be_as_large_as_the_limit(big: Cluster, number: int) -> None:
     """In one value, or in many statements, which take less memory.
 
-    No write fails. Only two things may cause an election (docs/settings.md): one such value stops the interpreter,
-    and a checkpoint of that size holds up the syncs of the log on the same disk.
+    An election on the disk, but none in memory, points to syncs of the log that wait behind a checkpoint.
     """
     author = big.followers()[0]
     others = Others(big)
@@ -138,7 +133,8 @@ def test_a_transaction_may_be_as_large_as_the_limit(big: Cluster, number: int, s
         seconds = author.call(
             "insert_blobs", session="blob", tag="blob", size=size // number, number=number, wait=LONG
         )
-    others.check(f"{size // MB} MB in {number} statements", seconds, stable=stable)
+    # One such value stops the interpreter for longer than an election timeout (docs/settings.md).
+    others.check(f"{size // MB} MB in {number} statements", seconds, stable=number > 1)
     for node in big:
         assert rows(node, "SELECT sum(length(data)) FROM big") == [[size]]
 
