@@ -260,7 +260,7 @@ def test_r15_the_bare_library_holds_an_election_with_the_heartbeat_unread(clock:
 
 
 def test_r15_a_loop_that_was_late_reads_before_it_holds_an_election(clock: Clock, shell: Shell) -> None:
-    """One heartbeat's time to read what lies in the sockets."""
+    """It gets time to read what lies in the sockets."""
     shell.receive("b", append_entries(1, (1, 0)))
     shell.tick()
     clock.now += 5
@@ -270,6 +270,36 @@ def test_r15_a_loop_that_was_late_reads_before_it_holds_an_election(clock: Clock
     shell.tick()
     assert not shell.sent_of("pre_vote")
     assert shell.replica.view.role == "follower"
+
+
+@pytest.mark.parametrize(("stalled", "grace"), [(0.1, 0.1), (0.3, 0.3), (5, 0.4)])
+def test_r15_a_follower_waits_as_long_as_it_was_late_but_at_most_an_election_timeout(
+    clock: Clock, shell: Shell, stalled: float, grace: float
+) -> None:
+    """The same slow sync may still hold up the leader."""
+    shell.receive("b", append_entries(1, (1, 0)))
+    clock.now += 5
+    shell.replica.tick(stalled=stalled)
+    clock.now += grace - 0.01
+    shell.tick()
+    assert not shell.sent_of("pre_vote")
+    clock.now += 0.02
+    shell.tick()
+    assert shell.sent_of("pre_vote")
+
+
+def test_r15_a_leader_that_was_late_waits_an_election_timeout_for_its_followers(clock: Clock, shell: Shell) -> None:
+    shell.elect(clock)
+    shell.receive("b", acknowledge(2))
+    clock.now += 5
+    shell.tick()
+    clock.now += 0.39
+    shell.tick()
+    assert shell.is_leader
+    assert not shell.replica.has_quorum_contact
+    clock.now += 0.02
+    shell.tick()
+    assert not shell.is_leader
 
 
 def test_r15_a_machine_that_is_always_late_still_holds_elections(clock: Clock, shell: Shell) -> None:
@@ -294,10 +324,10 @@ def test_r15_a_leader_that_was_late_does_not_step_down_with_the_replies_unread(c
 
 
 def test_r15_the_driver_may_know_better_that_it_is_late(clock: Clock, shell: Shell) -> None:
-    """``late`` says so at any tick."""
+    """``stalled`` says so at any tick."""
     shell.receive("b", append_entries(1, (1, 0)))
     clock.now += 5
-    shell.replica.tick(late=True)
+    shell.replica.tick(stalled=5)
     assert not shell.sent_of("pre_vote")
 
 

@@ -626,10 +626,10 @@ def test_audit_r15_a_loop_that_stood_still_does_not_depose_its_leader(
         assert driver is not None
         tick, flush = Replica.tick, Replica.flush
 
-        def recorded_tick(replica: Replica, *, late: bool = False) -> None:
+        def recorded_tick(replica: Replica, *, stalled: float = 0.0) -> None:
             if replica.config.address == follower.address:
-                order.append("late" if late else "tick")
-            tick(replica, late=late)
+                order.append("late" if stalled else "tick")
+            tick(replica, stalled=stalled)
 
         def recorded_flush(replica: Replica, **options: Any) -> None:
             if replica.config.address == follower.address:

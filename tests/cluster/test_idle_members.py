@@ -26,9 +26,9 @@ def test_time_passes_with_the_heartbeats_of_a_leader_and_now_and_then_elsewhere(
     ticks: Counter[Replica] = Counter()
     tick = Replica.tick
 
-    def counted(replica: Replica, *, late: bool = False) -> None:
+    def counted(replica: Replica, *, stalled: float = 0.0) -> None:
         ticks[replica] += 1
-        tick(replica, late=late)
+        tick(replica, stalled=stalled)
 
     monkeypatch.setattr(Replica, "tick", counted)
     group.trace = []

@@ -810,9 +810,10 @@ class RaftDriver:
         This must happen before any timeout is evaluated (audit R15).
         """
         now = self.loop.time()
-        if now - self._due > self.config.heartbeat:
+        stalled = now - self._due
+        if stalled > self.config.heartbeat:
             self._due = self._stalled = now
-            self._with_replica(lambda replica: replica.tick(late=True))
+            self._with_replica(lambda replica: replica.tick(stalled=stalled))
 
     def _want_settle(self) -> None:
         if not self._settle_wanted:

@@ -394,16 +394,16 @@ class Replica:
             )
         return due - now
 
-    def tick(self, *, late: bool = False) -> None:
+    def tick(self, *, stalled: float = 0.0) -> None:
         """Do the periodic work. The caller schedules each tick by :attr:`next_tick_delay`.
 
-        ``late`` means that the caller's loop has stalled (audit R15).
+        ``stalled`` is the time by which the caller's loop is late, if the caller knows it (audit R15).
         """
         now = clock.now()
-        if late or (
-            self._last_tick is not None and now - self._last_tick > (IDLE_TICK_HEARTBEATS + 1) * self._heartbeat
-        ):
-            self._elections.allow_for_stall(now)
+        if self._last_tick is not None:
+            stalled = max(stalled, now - self._last_tick - IDLE_TICK_HEARTBEATS * self._heartbeat)
+        if stalled > self._heartbeat:
+            self._elections.allow_for_stall(now, stalled)
         self._last_tick = now
         self._work = True
         self._count_bytes(now)
