@@ -36,6 +36,7 @@ from django_raftsqlite.cache.statements import SET, TABLE
 from django_raftsqlite.core.exceptions import CommitOutcomeUnknown, Unavailable
 from django_raftsqlite.core.node.process import ProcessNode
 from django_raftsqlite.core.node.registry import close_node, open_node
+from tests.support.deadlines import scaled
 from tests.support.forks import in_child
 from tests.support.nodes import eventually, read, write
 
@@ -45,7 +46,7 @@ def use(folder: Path, alias: str = "cache") -> ProcessNode:
     settings = {
         **connections.settings["default"],
         "NAME": str(folder / f"{alias}.sqlite3"),
-        "OPTIONS": {},
+        "OPTIONS": {"timeout": scaled(15)},  # the largest write here takes over a second of processor time
         TEST: True,
     }
     connections.settings[alias] = settings
