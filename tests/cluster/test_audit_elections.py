@@ -288,6 +288,24 @@ def test_r15_a_follower_waits_as_long_as_it_was_late_but_at_most_an_election_tim
     assert shell.sent_of("pre_vote")
 
 
+def test_r15_a_slow_sync_of_the_log_is_not_the_leaders_silence(
+    clock: Clock, shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The deadline is looked at right after the sync, before the next tick could notice the stall."""
+    sync = shell.log.sync
+
+    def slow_sync() -> None:
+        clock.now += 5
+        sync()
+
+    shell.receive("b", append_entries(1, (1, 0)))
+    monkeypatch.setattr(shell.log, "sync", slow_sync)
+    shell.log.set_meta("unsynced", 1)
+    shell.tick()
+    assert not shell.log.dirty
+    assert not shell.sent_of("pre_vote")
+
+
 def test_r15_a_leader_that_was_late_waits_an_election_timeout_for_its_followers(clock: Clock, shell: Shell) -> None:
     shell.elect(clock)
     shell.receive("b", acknowledge(2))

@@ -186,7 +186,7 @@ def leads_without_quorum() -> list[Patch]:
 
 
 def no_grace() -> list[Patch]:
-    return [(Elections, "allow_for_stall", lambda _self, _now, _stalled: None)]
+    return [(Elections, "allow_for_stall", lambda _self, _stalled: None)]
 
 
 def reads_unconfirmed() -> list[Patch]:

@@ -206,19 +206,21 @@ class Elections:
             soon = clock.now() + (raft.election_timeout() - raft.min_election_timeout) / 2
             raft.election_deadline = min(raft.election_deadline, soon)
 
-    def allow_for_stall(self, now: float, stalled: float) -> None:
+    def allow_for_stall(self, stalled: float) -> None:
         """Postpone an election or step-down for as long as the event loop has ``stalled``, up to an election timeout.
 
         The loop can then read the messages that arrived during the stall. And its peers may still be stalled: all
         members write the same large transaction at the same time, and their logs' syncs wait behind it.
 
-        No further extension is granted until the leader (or, on a leader, a follower) is heard again: a machine that
-        is always late must still hold elections and step down (audit R15).
+        A delay of up to one heartbeat interval is no stall. No further extension is granted until the leader (or, on
+        a leader, a follower) is heard again: a machine that is always late must still hold elections and step down
+        (audit R15).
         """
         raft = self.raft
-        grace = min(stalled, raft.min_election_timeout)
-        if self._grace_given or raft.alone:
+        if stalled <= self.config.heartbeat or self._grace_given or raft.alone:
             return
+        now = clock.now()
+        grace = min(stalled, raft.min_election_timeout)
         if raft.is_leader:
             self._grace_given = True
             raft.extend_leadership(grace)

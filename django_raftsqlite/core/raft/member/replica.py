@@ -402,8 +402,7 @@ class Replica:
         now = clock.now()
         if self._last_tick is not None:
             stalled = max(stalled, now - self._last_tick - IDLE_TICK_HEARTBEATS * self._heartbeat)
-        if stalled > self._heartbeat:
-            self._elections.allow_for_stall(now, stalled)
+        self._elections.allow_for_stall(stalled)
         self._last_tick = now
         self._work = True
         self._count_bytes(now)
@@ -450,9 +449,11 @@ class Replica:
         This may deliver entries to ``on_commit``. The caller should hand those to the state machine first, and then
         call :meth:`announce` to send the followers the new commit index.
         """
+        began = clock.now()
         self._outbox.settle()
         if self._raft.commit_may_advance() or self._work or self._can_apply():
             self._work = False
+            self._elections.allow_for_stall(clock.now() - began)
             self._elections.gate()
             self._raft.doTick(0.0)
             self._after()
