@@ -551,9 +551,7 @@ def test_a_start_that_fails_leaves_nothing_behind(tmp_path: Path) -> None:
             locked.start()
 
         def left_behind() -> set[threading.Thread]:
-            executor = first.driver.loop._default_executor  # type: ignore[union-attr]  # it resolves names, at any time
-            names = set() if executor is None else executor._threads
-            return set(threading.enumerate()) - threads - names
+            return set(threading.enumerate()) - threads
 
         wait_until(lambda: not left_behind(), "nothing is left behind")
         first.stop(hand_over=False)

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from tests.support.ports import free_ports
 from tests.support.sites import Site
 
 FILES = {
@@ -77,3 +78,26 @@ def test_nor_a_raft_node_that_the_command_line_does_not_show(run):
     script = "import django; django.setup(); django.core.management.call_command('raft', 'node')"
     with run("early.Tries django_raftsqlite", "-c", f"import django.core.management; {script}", wait=1) as process:
         hosts(process)
+
+
+AFTER_THE_MAIN_THREAD = """
+import sys, threading, django
+from django.conf import settings
+from django.db import connection
+
+options = {"node": sys.argv[1], "peers": [sys.argv[1]], "secret": "only the members of this test know it"}
+settings.configure(DATABASES={"default": {"ENGINE": "django_raftsqlite", "NAME": "db.sqlite3", "OPTIONS": options}})
+django.setup()
+
+def work():
+    threading.main_thread().join()
+    connection.cursor().execute("CREATE TABLE late(id INTEGER PRIMARY KEY)")
+    print("written")
+
+threading.Thread(target=work).start()
+"""
+
+
+def test_a_thread_opens_a_member_after_the_main_thread_has_ended(run):
+    with run("", "-c", AFTER_THE_MAIN_THREAD, f"localhost:{free_ports(1)[0]}") as process:
+        process.wait_for("^written")

@@ -9,13 +9,15 @@ import ipaddress
 import logging
 import random
 import socket
-from collections.abc import Mapping
+import threading
+from collections.abc import Mapping, Sequence
+from concurrent.futures import Future
 from dataclasses import replace
 from math import inf
 from typing import Any, Protocol
 
 from ...common.addresses import split_address
-from ...common.shortages import require_memory_for_thread
+from ...common.shortages import start_thread
 from ...common.timing import DIAL_BACK_SECONDS, MAX_DIAL_DELAY_SECONDS
 from ..clock import until_multiple
 from ..config import RaftConfig
@@ -50,8 +52,23 @@ _REFRESH_SECONDS = 0.2
 """How long a caller waits for a new answer if there is an earlier one. A later answer serves the next caller."""
 
 
+async def _getaddrinfo(host: str, port: int) -> Sequence[Any]:
+    """Resolve a name in a new thread. asyncio's executor would refuse once the program's main thread has ended."""
+    answer: Future[Sequence[Any]] = Future()
+    answer.set_running_or_notify_cancel()
+
+    def ask() -> None:
+        try:
+            answer.set_result(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
+        except Exception as error:
+            answer.set_exception(error)
+
+    start_thread(threading.Thread(target=ask, name="raftsqlite-lookup", daemon=True))
+    return await asyncio.wrap_future(answer)
+
+
 class Resolver:
-    """The IP addresses of members. Loop thread; the lookups run in asyncio's executor (audit T3).
+    """The IP addresses of members. Loop thread; each lookup runs in a thread of its own (audit T3).
 
     ``known`` has each member's last answer, and ``failures`` the reason why its latest lookup gave none. A member has
     one lookup at a time, so that a silent name server cannot take all threads.
@@ -89,8 +106,7 @@ class Resolver:
 
     async def _look_up(self, member: str, host: str, port: int) -> None:
         try:
-            require_memory_for_thread()
-            infos = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+            infos = await _getaddrinfo(host, port)
             if not infos:
                 raise OSError(f"{host} has no IP address")
             self.known[member] = list(dict.fromkeys(str(info[4][0]) for info in infos))
@@ -508,9 +524,8 @@ async def _listen(address: str) -> list[socket.socket]:
     host, port = split_address(address)
     sockets: list[socket.socket] = []
     absent: OSError | None = None
-    require_memory_for_thread()
     try:
-        infos = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        infos = await _getaddrinfo(host, port)
         for family, where in dict.fromkeys((info[0], info[4]) for info in infos):
             try:
                 sockets.append(_bound(family, where))
