@@ -26,7 +26,7 @@ from django_raftsqlite.core.node.attach.client import AttachedNode
 from django_raftsqlite.core.node.events import Events
 from django_raftsqlite.core.node.process import ProcessNode
 from django_raftsqlite.core.node.registry import attach_node
-from django_raftsqlite.core.raft.net import transport
+from django_raftsqlite.core.raft.net import resolver
 from tests.support.nodes import cluster, eventually, read, write
 from tests.support.shortages import NO_THREAD, fails_once, without_threads
 
@@ -203,7 +203,7 @@ def test_the_wal_is_maintained_again_after_a_shortage(trio):
 
 def test_a_peer_is_dialled_again_after_its_name_could_not_be_looked_up(trio):
     driver = trio.host(trio.follower())._driver
-    with fails_once(transport.Resolver, "addresses", NO_THREAD):
+    with fails_once(resolver.Resolver, "addresses", NO_THREAD):
         driver.call(driver._transport.renew)
     writes_again(trio, 0)
     assert not any(task.done() for n in range(3) for task in trio.host(n)._driver._transport._dialers.values())

@@ -1,6 +1,7 @@
 """The authenticated network connections between the members of a cluster.
 
-- ``transport`` looks up host names, listens, dials, and keeps at most one session with each peer.
+- ``transport`` listens, dials, and keeps at most one session with each peer.
+- ``resolver`` looks up host names.
 - ``session`` is one TCP or TLS connection.
 - ``handshake`` authenticates both sides at the start of a session.
 - ``frames`` encodes and decodes the messages of a session.
