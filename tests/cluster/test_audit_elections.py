@@ -320,6 +320,46 @@ def test_r15_a_leader_that_was_late_waits_an_election_timeout_for_its_followers(
     assert not shell.is_leader
 
 
+def test_r15_replies_of_a_minority_do_not_keep_a_late_leader_in_office(clock: Clock, tmp_path: Path) -> None:
+    with Shell(tmp_path, "bcde") as shell:
+        shell.elect(clock)
+        for _ in range(8):
+            clock.now += 0.3
+            shell.replica.tick(stalled=0.3)
+            shell.receive("b", acknowledge(2))
+        assert not shell.is_leader
+
+
+def test_r15_a_harmless_stall_does_not_use_up_a_leaders_grace(clock: Clock, shell: Shell) -> None:
+    shell.elect(clock)
+    shell.receive("b", acknowledge(2))
+    for stalled in (0.06, 2):
+        clock.now += stalled
+        shell.replica.tick(stalled=stalled)
+    assert shell.is_leader
+
+
+def test_r15_a_stall_does_not_delay_a_chosen_successor(clock: Clock, shell: Shell) -> None:
+    shell.receive("b", append_entries(1, (1, 0)))
+    shell.hand("b", {"type": "timeout_now", "term": 1})
+    clock.now += 0.3
+    shell.replica.tick(stalled=0.3)
+    assert shell.sent_of("request_vote")
+
+
+def test_r15_a_late_follower_waits_only_a_heartbeat_if_the_leaders_session_has_closed(
+    clock: Clock, shell: Shell
+) -> None:
+    shell.receive("b", append_entries(2, (1, 0), [(b"\x01", 2, 2)]))  # an empty log would wait for all founders
+    shell.replica.disconnected("b")
+    clock.now += 5
+    shell.replica.tick(stalled=5)
+    assert not shell.sent_of("pre_vote")
+    clock.now += shell.config.heartbeat + 0.01
+    shell.tick()
+    assert shell.sent_of("pre_vote")
+
+
 def test_r15_a_machine_that_is_always_late_still_holds_elections(clock: Clock, shell: Shell) -> None:
     """The grace is given once per silence."""
     shell.receive("b", append_entries(1, (1, 0)))

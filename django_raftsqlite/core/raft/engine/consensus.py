@@ -336,6 +336,11 @@ class Consensus(SyncObj):  # type: ignore[misc]
         self.conf.raftMaxTimeout = 2 * value
         self.conf.leaderFallbackTimeout = 4 * value
 
+    @property
+    def step_down_timeout(self) -> float:
+        """The seconds for which a leader stays in office without hearing from a quorum."""
+        return float(self.conf.leaderFallbackTimeout)
+
     def election_timeout(self) -> float:
         """Return a random election timeout, in seconds."""
         return float(self._SyncObj__generateRaftTimeout())
@@ -395,7 +400,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
 
     def extend_leadership(self, seconds: float) -> None:
         """Keep this leader from stepping down for lack of a quorum during the next ``seconds``."""
-        moment = clock.now() - self.conf.leaderFallbackTimeout + seconds
+        moment = clock.now() - self.step_down_timeout + seconds
         heard = self._SyncObj__lastResponseTime
         for node in heard:
             heard[node] = max(heard[node], moment)

@@ -171,11 +171,10 @@ class Elections:
         self.reluctance.led()
 
     def answered(self) -> None:
-        """Record that a follower has replied to this leader, so that :meth:`allow_for_stall` may extend again.
-
-        A leader whose event loop stalls gets extra time to hear from a quorum, but only once between two replies.
-        """
-        self._grace_given = False
+        """Record that a follower has replied. Once a quorum has, :meth:`allow_for_stall` may extend again."""
+        raft = self.raft
+        if self._grace_given and raft.is_leader and self.heard_quorum(raft.min_election_timeout):
+            self._grace_given = False
 
     def follower_alive(self, peer: str, moment: float) -> None:
         """Record on the leader that a follower was alive at ``moment``, as shown by a ping or a partial message.
@@ -213,20 +212,29 @@ class Elections:
         members write the same large transaction at the same time, and their logs' syncs wait behind it.
 
         A delay of up to one heartbeat interval is no stall. No further extension is granted until the leader (or, on
-        a leader, a follower) is heard again: a machine that is always late must still hold elections and step down
+        a leader, a quorum) is heard again: a machine that is always late must still hold elections and step down
         (audit R15).
         """
         raft = self.raft
         if stalled <= self.config.heartbeat or self._grace_given or raft.alone:
             return
-        now = clock.now()
         grace = min(stalled, raft.min_election_timeout)
         if raft.is_leader:
+            self._postpone_step_down(grace)
+        elif not (raft.transfer_pending or self.prevote.won):
+            # Without a session, there is no leader to wait for.
+            self._postpone_election(grace if self._latest_leader in self.peers.sessions else self.config.heartbeat)
+
+    def _postpone_step_down(self, grace: float) -> None:
+        if not self.heard_quorum(self.raft.step_down_timeout - grace):
             self._grace_given = True
-            raft.extend_leadership(grace)
-        elif raft.election_deadline < now + grace:
+            self.raft.extend_leadership(grace)
+
+    def _postpone_election(self, grace: float) -> None:
+        earliest = clock.now() + grace
+        if self.raft.election_deadline < earliest:
             self._grace_given = True
-            raft.election_deadline = now + grace
+            self.raft.election_deadline = earliest
 
     def gate(self) -> None:
         """Decide before each tick of pysyncobj whether this member may start an election.

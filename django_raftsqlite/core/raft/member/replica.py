@@ -371,8 +371,8 @@ class Replica:
             self._work = True
         self._raft.deliver(peer, message)
         if kind == "next_node_idx":
-            self._elections.answered()
             self._raft.replied(peer, message)
+            self._elections.answered()
             self._reads.echo(peer, message["re"])
 
     # Time
