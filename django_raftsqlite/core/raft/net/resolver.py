@@ -8,10 +8,10 @@ import ipaddress
 import socket
 import threading
 from collections.abc import Sequence
-from concurrent.futures import Future
 from typing import Any
 
 from ...common.addresses import split_address
+from ...common.interruptions import Future
 from ...common.shortages import start_thread
 
 _REFRESH_SECONDS = 0.2
