@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import signal
 import socket
+import threading
 from functools import partial
 
 import pytest
@@ -96,6 +97,23 @@ def test_a_transaction_that_misses_the_next_host_and_loses_a_row_is_lost(alone: 
     assert caught.value.kind == "TransactionConflict"
     assert guest.call("balances", session="look")["account 0"] == 7, "the transaction is gone as a whole"
     assert guest.call("create", text="on the connection that lost its transaction") > 0
+
+
+def test_a_host_that_exits_at_once_waits_for_the_locks_that_it_has_taken_over(alone: ClusterNode) -> None:
+    guest = alone.attach()
+    other = alone.attach()
+    other.call("create", text="before")
+    guest.call("begin")
+    guest.call("set_balance", name="account 0", balance=900)
+    guest.pause()
+    alone.stop()
+    other.call("create", text="in a term that the guest has not heard of")
+    end_of_stall = threading.Timer(0.5, guest.signal, [signal.SIGCONT])
+    end_of_stall.start()
+    other.stop()
+    end_of_stall.join()
+    guest.call("commit")
+    assert guest.call("balances")["account 0"] == 900
 
 
 def test_a_member_whose_host_was_killed_is_taken_over_within_its_group(new_cluster: NewCluster) -> None:

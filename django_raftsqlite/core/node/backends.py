@@ -199,6 +199,7 @@ class Backends:
         """
         self.flush_notes()
         if isinstance(host := self._backend, HostedNode):
+            host.await_lock_reports()
             host.end_write_locks()
         self.closed = True
         with self._mutex:

@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 from ..common.clock import boottime, monotonic
 from ..common.interruptions import is_interruption, on_interruption
 from ..common.protocols import OLDEST
+from ..common.timing import ROW_LOCK_EXPIRY_SECONDS
 from ..common.waiting import pause_before, wait_until
 from ..exceptions import Error, HostLost, OperationalError, Unavailable
 from ..raft.config import RaftView
@@ -348,6 +349,15 @@ class Calls:
 
     def next_to_yield(self, watcher: str, *, timeout: float) -> str:
         return self._lease_queue.next_to_yield(watcher, timeout)
+
+    def await_lock_reports(self) -> None:
+        """As a new leader whose process is about to exit, let the open transactions report their row locks.
+
+        The next leader refuses the report of a transaction that has missed a term with writes.
+        """
+        row_locks = self._leader_client.leader.row_locks
+        deadline = monotonic() + ROW_LOCK_EXPIRY_SECONDS
+        wait_until(lambda: not row_locks.manager.is_taking_over, deadline, every=RETRY_SECONDS)
 
     def end_write_locks(self) -> None:
         """Let attached processes' transactions finish or yield, because this process is about to exit."""

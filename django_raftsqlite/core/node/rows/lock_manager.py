@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
 from typing import Any
 
-from ...common.timing import ROW_LOCK_EXPIRY_SECONDS, UNWANTED_LOCK_EXPIRY_SECONDS
+from ...common.timing import RECLAIM_SECONDS, ROW_LOCK_EXPIRY_SECONDS, UNWANTED_LOCK_EXPIRY_SECONDS
 from ...sqlite.entry import RowLock
 from ...sqlite.lock_modes import CHANGED, LOCKED, PROBE, WHOLE
 from ..messages.locks import EXPIRED, Access, Action, LockAnswer, LockCall, Reply, Wait
@@ -61,6 +61,7 @@ class LockManager:
         self._lease: bytes | None = None
         self._catching_up: list[Holder] = []
         self._catches_up_until = self._searched = 0.0
+        self._last_report = LONG_AGO
 
     def __len__(self) -> int:
         return len(self._holders) + len(self.recovery.hinted) + len(self.revoked)
@@ -492,8 +493,15 @@ class LockManager:
             if call.action is Action.CONFIRM:
                 holder.state = ACTIVE
                 holder.began = LONG_AGO
+                self._last_report = self.now
                 self._drop_hint(call.owner.name)
         self._send(holder, Reply.GRANTED, call.number)
+
+    @property
+    def is_taking_over(self) -> bool:
+        """Whether a hinted owner has not reported, or one that has may still lack the answer. Any thread."""
+        may_lack_answer = bool(self._holders) and self.now - self._last_report < RECLAIM_SECONDS
+        return may_lack_answer or bool(self.recovery.hinted)
 
     def hints(self, age: float, source: str = "") -> list[Hint]:
         """Return the locks of the holders of at least this ``age``, and of all on the node ``source``."""
