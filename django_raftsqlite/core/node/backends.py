@@ -198,11 +198,12 @@ class Backends:
         If the backend still works, ``before_close(backend)`` is called before the backend is closed.
         """
         self.flush_notes()
-        if isinstance(host := self._backend, HostedNode):
-            host.await_lock_reports()
-            host.end_write_locks()
+        known = self._backend
+        _wait_for_other_processes(known)
         self.closed = True
         with self._mutex:
+            if self._backend is not known:  # another thread was taking the node over
+                _wait_for_other_processes(self._backend)
             backend, self._backend = self._backend, None
             server, self._server = self._server, None
             readers, self._readers = self._readers, None
@@ -416,6 +417,13 @@ class Backends:
 def left(deadline: float) -> float:
     """Return the seconds until ``deadline``, but at least MIN_WAIT_SECONDS, so that a ready answer is received."""
     return max(deadline - monotonic(), MIN_WAIT_SECONDS)
+
+
+def _wait_for_other_processes(backend: Backend | None) -> None:
+    """If this exiting process is the host, let the others' transactions reach a state that outlives it."""
+    if isinstance(backend, HostedNode):
+        backend.await_lock_reports()
+        backend.end_write_locks()
 
 
 def _port_in_use(error: OperationalError) -> bool:
