@@ -19,7 +19,7 @@ from django.db.models import Aggregate, CharField, FloatField, Func, lookups
 from django.db.models.sql.where import WhereNode
 
 from .databases import Answer
-from .grammar import Tree
+from .grammar import GUARDED, Tree
 
 
 @dataclass
@@ -405,6 +405,8 @@ def _order_of_evaluation(difference: Difference) -> bool:
         return True
     if not any(map(_is_bad_value, errors)):
         return False
+    if difference.tree.symbol == GUARDED:  # only PostgreSQL may test a guard too late, as one on another table
+        return difference.seen.error is None
     if isinstance(difference.expected.error, ValidationError):  # Django may reject a later row than we do
         with patch(
             "django_raftsqlite.backend.postgresql.compiler.assigned", lambda _field, value, _connection: value

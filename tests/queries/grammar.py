@@ -2,7 +2,8 @@
 
 A template is Python source with holes, such as ``Left(<text>, <count.value>)``. A hole names a symbol. A symbol
 without a dot is an expression of that type, and needs leaves, at which the nesting ends. A symbol with a dot is any
-other fragment of code. A case is a tree of the symbol ``any.query``, ``any.write`` or ``any.cell``.
+other fragment of code. A case is a tree of the symbol ``any.query``, ``any.write``, ``any.cell`` or
+``any.guarded``.
 """
 
 from __future__ import annotations
@@ -17,6 +18,9 @@ from typing import Any
 
 BASE = "base"
 """The family that is never left out: columns, values, comparisons and the plainest queries."""
+
+GUARDED = "any.guarded"
+"""The symbol of the queries in which one condition keeps another from raising. Every 32nd seed has one."""
 
 CELL = "any.cell"
 """The symbol of the queries that come from the table of types and operations. Every eighth seed has one."""
@@ -126,6 +130,8 @@ class Grammar:
         writes = random.random() < 0.2 and "any.write" in self._templates
         if symbol is None and seed % 8 == 3 and CELL in self._templates:
             symbol = CELL
+        if symbol is None and seed % 32 == 30 and GUARDED in self._templates:
+            symbol = GUARDED
         symbol = symbol or ("any.write" if writes else "any.query")
         return self._grow(symbol, random, random.choice((1, 1, 2, 2, 3, 4)))
 
@@ -142,7 +148,12 @@ class Grammar:
         """Yield trees of the same symbol that are smaller, the boldest changes first."""
         below = list(tree.walk())[1:]
         candidates = [each for each in below if each.symbol == tree.symbol]
-        if tree.symbol not in {"any.query", "any.write", CELL}:  # another query could fail for another reason
+        if tree.symbol not in {
+            "any.query",
+            "any.write",
+            CELL,
+            GUARDED,
+        }:  # another query could fail for another reason
             candidates.append(self._smallest[tree.symbol])
         for template in self._templates[tree.symbol]:
             # A plainer template around one of the parts, such as a query that only selects one expression.

@@ -13,6 +13,7 @@ translations too.
 - ``shared_compilers``, ``converters`` and ``library_compilers`` are the parts of those that both setups have.
 - ``tried_packages`` knows what the queries of a few other packages mean.
 - ``assignment`` checks values on their way into a column, and ``distinct`` writes ``distinct(*fields)``.
+- ``guards`` tests the conditions that can raise after those that cannot.
 - ``index_terms``, ``grouping`` and ``semi_joins`` choose the forms of a query for which SQLite uses an index.
 - ``shortcuts`` names those forms and can switch them off. ``choosing`` keeps them only where ``probing`` shows that
   they are cheap.

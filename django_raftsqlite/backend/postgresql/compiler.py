@@ -28,6 +28,7 @@ from .expressions.memo import memo, with_memo
 from .expressions.sql import fill
 from .expressions.wide_decimals import as_written
 from .grouping import GroupingByKeys, source_of_extremes
+from .guards import guarded, in_safe_order
 from .index_terms import with_index_terms
 from .inverted.narrowing import Narrowing
 from .semi_joins import with_semi_joins
@@ -51,16 +52,19 @@ class Translating(KnowingForms, Narrowing, plain_compiler.WithinLimits):
             return super(plain_compiler.WithinLimits, self).compile(node)
         if _compares_scalars(node):
             return self._equality(node)
-        if type(node) is WhereNode and all(map(_is_plain_equality, node.children)):
+        if type(node) is WhereNode and _has_plain_equalities(node):
             return super().compile(node)
         if memo.get() is None:
             return with_memo(Translating.compile, self, node)
         if isinstance(node, WhereNode) and (node is self.query.where or node is getattr(self, "where", None)):
+            node = guarded(node, self)
             if not isinstance(self, _Writing):
                 node = with_semi_joins(node, self)
             if (indexed := with_index_terms(node, self)) is not node and self.takes(Shortcut.INDEX_TERMS):
                 node = indexed
             node = self.narrowed(node)
+        elif node is getattr(self, "having", None) or node is getattr(self, "qualify", None):
+            node = in_safe_order(node)
         for translation in marks.translations(node, self):
             if (found := translation(node, self)) is not None:
                 return found[0], plain_compiler.Parameters(found[1])
@@ -94,9 +98,14 @@ def _compares_scalars(node: Any) -> bool:
     )
 
 
-def _is_plain_equality(node: Any) -> bool:
-    """Return whether a condition is of the most frequent kind, which needs no further term to use an index."""
-    return type(node) in _EQUALITIES and type(node.rhs) is not bool
+def _has_plain_equalities(where: Any) -> bool:
+    """Return whether all conditions are of the most frequent kind, which needs no guard and no term for an index."""
+    return all(
+        type(each) in _EQUALITIES
+        and type(each.rhs) is not bool
+        and (len(where.children) == 1 or (type(each.lhs) is Col and not hasattr(each.rhs, "as_sql")))
+        for each in where.children
+    )
 
 
 class SQLCompiler(
