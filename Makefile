@@ -129,6 +129,12 @@ queries: $(INSTALLED)  ## Random ORM queries with "compatibility": "postgresql",
 	$(QUERIES)
 	$(QUERIES) --collation en_US
 
+SQL_MODEL = $(BIN)/python -m tests.queries.sql_model $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),5000) --start $(or $(START),0)) $(if $(ONLY),--only $(ONLY))
+
+sql-model: $(INSTALLED)  ## Random raw SQL and own expressions, without and with "collation", compared with PostgreSQL: SEEDS=5000 START=0 ONLY=window, or SEED=17.
+	$(SQL_MODEL)
+	$(SQL_MODEL) --collation en_US
+
 search-answers: $(INSTALLED)  ## The functions of search and trigrams on random input, compared with PostgreSQL: SEEDS=10000. TEXTS=django/docs adds paragraphs.
 	$(BIN)/python -m tests.support.search_comparison $(or $(SEEDS),10000) $(TEXTS)
 
