@@ -33,7 +33,7 @@ DQLITE = "dqlite"
 POSTGRESQL_SETUP, SQLITE_SETUP = "postgresql-setup", "sqlite-setup"
 OPTIONS: dict[str, dict[str, str]] = {
     POSTGRESQL_SETUP: setups.POSTGRESQL,
-    SQLITE_SETUP: {**setups.SQLITE, "reads": "current"},  # which 0.10.0 needs to be told
+    SQLITE_SETUP: setups.SQLITE,
     "local": {"reads": "local"},
     "leader": {"reads": "leader"},
     "immediate": {"transaction_mode": "IMMEDIATE"},

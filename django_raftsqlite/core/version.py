@@ -1,3 +1,3 @@
 """The release, which members and attached processes tell each other."""
 
-__version__ = "0.11.0"
+__version__ = "0.12.0"

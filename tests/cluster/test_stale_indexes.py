@@ -131,7 +131,9 @@ def test_each_member_rebuilds_a_restored_file_for_its_own_sqlite(one, tmp_path):
     assert check(one.nodes[0]) == SOUND
 
 
-def test_members_that_share_a_stale_index_keep_it_until_all_rebuild_at_one_entry(tmp_path, sqlite):
+def test_members_that_share_a_stale_index_keep_it_until_all_rebuild_at_one_entry(tmp_path, sqlite, monkeypatch):
+    for module in ("protocol", "calls", "cluster.leader", "apply.sqlite_move"):  # to write a log of protocol 10
+        monkeypatch.setattr(f"django_raftsqlite.core.node.{module}.OLDEST", 10)
     sqlite.factor = 10
     with cluster(tmp_path, 3, registrars=(sqlite.register,), protocols=(10, 10)) as nodes:
         for sql in SCHEMA:

@@ -1,4 +1,4 @@
-"""The cache of the previous release, whose table lacks a column, serves during an upgrade and after it."""
+"""The cache of the previous release serves during an upgrade and after it."""
 
 from __future__ import annotations
 
@@ -50,13 +50,12 @@ def status(machine: Client) -> dict[str, Any]:
 
 
 def shows(machine: Client, code: str, expected: Any) -> None:
-    """Wait for a result, since the previous release reads its own file."""
+    """Wait for a result, since a machine may read its own file."""
     eventually(lambda: machine(code) == expected, f"{code} gives {expected!r}", DEADLINE)
 
 
 def fill(machine: Client) -> str:
     """Store each kind of entry, and return the cookies of a session."""
-    # While its cluster starts, the previous release drops writes, and returns their keys.
     shows(machine, "cache.set_many({'page': 'x' * 100_000, 'hits': 0, 'gone': [1]}, 1000)", [])
     assert machine("cache.add('mutex', 'held', None)") is True
     assert machine("cache.lock('report', timeout=1000).acquire()") is True
@@ -77,7 +76,7 @@ def exchange(writer: Client, reader: Client) -> None:
     shows(reader, "cache.get_many('abc')", {"a": "text", "b": 1, "c": 2})
     assert reader("cache.add('c', 3), cache.incr('b'), cache.touch('a', None)") == (False, 2, True)
     sale = "sql('INSERT INTO sale VALUES (1)'), cache.incr_version('a'), cache.delete('b'), cache.delete_pattern('c')"
-    assert reader(f"atomic()(lambda: ({sale}))()")[:3] == ([], 2, True)  # the previous release counts no pattern here
+    assert reader(f"atomic()(lambda: ({sale}))()")[:3] == ([], 2, True)
     shows(writer, "cache.get_many('abc'), cache.get('a', version=2)", ({}, "text"))
 
 
@@ -117,7 +116,7 @@ def test_old_and_new_members_share_the_cache_during_an_upgrade(start: Start, lea
             try:
                 machines[number].close()
                 machines[number] = start(number, ROOT, peers)
-                require_filled(machines[number], cookies)  # the first such write adds the column
+                require_filled(machines[number], cookies)
             finally:
                 enough.set()
             counting.result()

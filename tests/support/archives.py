@@ -9,7 +9,7 @@ import tempfile
 from functools import cache
 from pathlib import Path
 
-PREVIOUS = Path(__file__).parents[1] / "fixtures/format11/django_raftsqlite-0.10.0-py3-none-any.whl"
+PREVIOUS = Path(__file__).parents[1] / "fixtures/format12/django_raftsqlite-0.11.0-py3-none-any.whl"
 """The release from which a running cluster upgrades."""
 
 
@@ -20,12 +20,8 @@ def extract_all(archive: tarfile.TarFile, folder: Path | str) -> None:
 
 
 def unpack(wheel: Path, folder: Path) -> None:
-    """Extract a release, so that today's helpers can import its modules by today's names."""
+    """Extract a release into a folder."""
     shutil.unpack_archive(wheel, folder, "zip")
-    for name in ("core", "backend", "ops"):
-        if not (part := folder / "django_raftsqlite" / name).exists():
-            part.mkdir()
-            shutil.copy(Path(__file__).with_name("former_layout.py"), part / "__init__.py")
 
 
 @cache

@@ -99,6 +99,7 @@ class Connection:
         self._counting = self._executor.counting
         self.batchable_statement = self._executor.batchable_statement
         self.table_locks = self._executor.table_locks
+        self.may_write_new_functions = self._executor.may_write_new_functions
         self.write_observers = self._executor.write_observers  # Each is called with the SQL of every write.
         self.schema = self._readers.schema
         self.forget_schema = self._readers.forget_schema

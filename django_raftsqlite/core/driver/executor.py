@@ -39,7 +39,12 @@ from ..sqlite.text import DEFINING, DML, has_keyword, masked, statements, traits
 from .counting import Counting, Inserted
 from .errors import from_reader, from_statement, operational, read_only_error, refuse_unless_reading
 from .freshness import LOCAL, Freshness, ensure
-from .functions.capabilities import refuse_if_members_differ
+from .functions.capabilities import (
+    all_have_new_functions,
+    refuse_if_members_differ,
+    refuse_too_new_function,
+    too_new_function,
+)
 from .functions.local import Functions
 from .literals import MAX_PARAMETERS, with_literals
 from .locking.owner import RowLocked
@@ -285,6 +290,7 @@ class Executor:
                 and not classified.counting
                 and not c_functions_of_statement(sql, parameters)
                 and not schema.c_functions_for(classified)
+                and not too_new_function(self._node, self._idle_reader, sql)
             )
             if eligible and schema.is_direct(self._idle_reader, sql, classified, parameters):
                 return Statement(sql, bind(reader, sql, parameters), *moment())
@@ -295,6 +301,10 @@ class Executor:
     def table_locks(self, sql: str, schema: Schema) -> list[RowLock]:
         """Return the locks that a direct write must not meet."""
         return schema.table_locks(self._idle_reader, sql)
+
+    def may_write_new_functions(self) -> bool:
+        """Return whether all members have the SQL functions of the newest protocol."""
+        return all_have_new_functions(self._node, self._idle_reader)
 
     def _idle_reader(self) -> SQLiteConnection:
         return self._readers.idle().connection
@@ -426,6 +436,7 @@ class Executor:
     def _write(self, sql: str, parameters: Any, classified: Classified) -> Answer:
         self._read_throttle.note_write()
         self.functions.check_write(sql)
+        refuse_too_new_function(self._node, self._idle_reader, sql, self.timeout)
         for observer in self.write_observers:
             observer(sql)
         refuse_if_members_differ(self._node, c_functions_of_statement(sql, parameters), self.timeout)

@@ -621,15 +621,15 @@ class Calls:
     def _require_protocol(self, timeout: float) -> None:
         """Wait until the cluster has left the protocols that this release only replays. Raises Unavailable.
 
-        Every request needs an origin, so none is sent before that. Only a leader of 0.10.0 makes this wait, because
-        it keeps an older protocol until it has heard from all members.
+        Every request needs an origin, so none is sent before that. Only a leader of 0.11.0 makes this wait, because
+        it keeps protocol 10 until it has heard from all members.
         """
         if not self._applied.wait_for(lambda: self._protocol.used >= OLDEST, self._serving.countdown(timeout)):
             lacking = self._call_on_loop(lambda: self._protocol.blockers(OLDEST)) or {}
             raise Unavailable(
                 f"this node writes only from protocol {OLDEST} on, and its cluster uses {self._protocol.used}: "
                 f"{', '.join(describe_blockers(lacking)) or 'the leader has not raised it yet'}. "
-                "Start all members with 0.10.0 or later",
+                "Start all members with 0.11.0 or later",
                 "too slow",
             )
 

@@ -147,7 +147,7 @@ def _converted(exc: Exception) -> StatementError:
     return StatementError(apsw.SQLITE_ERROR, _described(exc), "function")
 
 
-POSTGRESQL_PREFIXES = ("pg1_", "pg2_")
+POSTGRESQL_PREFIXES = ("pg1_", "pg2_", "pg3_")
 """The beginnings of the names of the SQL functions that compute PostgreSQL's answers."""
 POSTGRESQL_MODULES = "django_raftsqlite.backend.functions."
 POSTGRESQL_CODES: dict[type[Error], int] = {

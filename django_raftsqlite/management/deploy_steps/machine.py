@@ -24,8 +24,8 @@ from .variables import parse
 
 MIGRATE_TIMEOUT_SECONDS = 86400.0
 READY_SECONDS = 2.0
-OLDEST_MEMBER = 10
-"""The newest protocol of 0.10.0. Later releases refuse the members of earlier ones."""
+OLDEST_MEMBER = 11
+"""The newest protocol of 0.11.0. Later releases refuse the members of earlier ones."""
 PINNED = re.compile(r"[\w.,\[\]-]+==[^*]+|.*@[0-9a-f]{40}\b.*|--(hash|no-index|find-links|(extra-)?index-url).*|")
 """A line of requirements.txt that installs the same code every time."""
 
@@ -248,8 +248,8 @@ class Machine:
             raise Failure(f"the cluster uses protocol {used}, which the deployed django-raftsqlite lacks")
         if old["protocol"] < OLDEST_MEMBER < new["protocol"]:
             raise Failure(
-                "the running django-raftsqlite is older than 0.10.0, and the new one would refuse its members. "
-                "Deploy each release up to 0.10.0 first, or stop the service on all machines and deploy again"
+                "the running django-raftsqlite is older than 0.11.0, and the new one would refuse its members. "
+                "Deploy each release up to 0.11.0 first, or stop the service on all machines and deploy again"
             )
 
     def _reported_state(self, *, running: bool) -> str:

@@ -18,7 +18,7 @@ from django_raftsqlite.management.deploy_steps.service import Service
 from tests.support.archives import PREVIOUS, unpacked
 
 PRESENT = Path(__file__).parents[3]
-PROTOCOLS = {"0.8.0": 8, "0.9.0": 9, "0.10.0": 10, "present": NEWEST}
+PROTOCOLS = {"0.8.0": 8, "0.10.0": 10, "0.11.0": 11, "present": NEWEST}
 
 
 def versions(release):
@@ -44,22 +44,22 @@ def test_the_steps_of_both_releases_learn_the_protocol_of_both(steps):
 @pytest.mark.parametrize(
     ("old", "new", "runs", "is_refused"),
     [
-        ("0.9.0", "present", True, True),
+        ("0.10.0", "present", True, True),
         ("0.8.0", "present", True, True),
-        ("0.9.0", "present", False, False),
-        ("0.9.0", "0.10.0", True, False),
-        ("0.10.0", "present", True, False),
+        ("0.10.0", "present", False, False),
+        ("0.10.0", "0.11.0", True, False),
+        ("0.11.0", "present", True, False),
     ],
 )
 @pytest.mark.slow
-def test_a_running_machine_cannot_skip_0_10_0(old, new, runs, is_refused):
+def test_a_running_machine_cannot_skip_0_11_0(old, new, runs, is_refused):
     machine = mock.MagicMock(_state=defaultdict(dict), _name="a site that is not installed")
     machine._build_venv.return_value = Path("new"), versions(new)
     machine._versions.return_value = versions(old)
     machine._refuse_protocols = partial(Machine._refuse_protocols, machine)
     machine._service.is_active.return_value = runs
     machine._service.why_no_leader.return_value = None
-    with pytest.raises(Failure, match=r"each release up to 0\.10\.0 first") if is_refused else nullcontext():
+    with pytest.raises(Failure, match=r"each release up to 0\.11\.0 first") if is_refused else nullcontext():
         Machine.prepare(machine, "1", "an id")
 
 

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import weakref
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from ...common.clock import monotonic
-from ...common.waiting import wait_until
+from ...common.protocols import NEW_PREFIX, NEWEST
+from ...common.waiting import pause_before, wait_until
 from ...exceptions import NotSupportedError
 from ...node.api import Node
 from ...node.status_types import NodeStatus
 from ...sqlite.determinism.capabilities import LOCAL_TIME
+from ...sqlite.determinism.connections import SQLiteConnection
+from ...sqlite.determinism.names import module, scan, without_kind
 from ...sqlite.determinism.stemmer import STEMMER, stemmer_version
+from ...sqlite.tables import read_protocol
 
 CONNECT_TIMEOUT_SECONDS: Final = 2.0
 """The time that a process waits for the members to connect before first comparing their C library functions."""
@@ -25,6 +29,44 @@ The cache is used only if a write calls such a function indirectly, for example 
 
 # Any thread may use this mapping. A race for an entry only causes one more comparison.
 _valid_until: weakref.WeakKeyDictionary[Node, float] = weakref.WeakKeyDictionary()
+_upgraded: weakref.WeakSet[Node] = weakref.WeakSet()  # a cluster's protocol version never decreases
+
+
+def all_have_new_functions(node: Node, reader: Callable[[], SQLiteConnection]) -> bool:
+    """Return whether the cluster uses the newest protocol. ``reader`` lends a reader with no open read."""
+    if node not in _upgraded and read_protocol(reader()) >= NEWEST:
+        _upgraded.add(node)
+    return node in _upgraded
+
+
+def too_new_function(node: Node, reader: Callable[[], SQLiteConnection], sql: str) -> str | None:
+    """Return a function or collation in a write's text that a member of the previous release would lack, or None.
+
+    The text is enough, since a trigger, a view or an index is itself made by a write.
+    """
+    if node in _upgraded or NEW_PREFIX not in sql.lower() or all_have_new_functions(node, reader):
+        return None
+    called = (name for name in scan(sql).names if name != module(without_kind(name)))
+    return min((name for name in called if without_kind(name).startswith(NEW_PREFIX)), default=None)
+
+
+def refuse_too_new_function(node: Node, reader: Callable[[], SQLiteConnection], sql: str, timeout: float) -> None:
+    """Raise NotSupportedError if a write names a function or collation that a member may still lack.
+
+    The leader raises the protocol only after the last member has started, so the write first waits for that. It waits
+    only briefly while a member is old or silent.
+    """
+    if (name := too_new_function(node, reader, sql)) is None:
+        return
+    started = monotonic()
+    while not all_have_new_functions(node, reader):
+        blockers = node.status()["protocol"]["waits_for"]
+        patience = min(CONNECT_TIMEOUT_SECONDS, timeout) if blockers else timeout
+        if not pause_before(started + patience, _POLL_SECONDS):
+            raise NotSupportedError(
+                f"This write uses {name}, which needs protocol {NEWEST}, and the cluster does not use that yet: "
+                f"{', '.join(blockers) or 'the leader has not raised it'}. Start all members with this release."
+            )
 
 
 def refuse_if_members_differ(node: Node, names: frozenset[str], timeout: float, *, in_schema: bool = False) -> None:

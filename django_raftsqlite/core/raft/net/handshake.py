@@ -28,7 +28,7 @@ A hello names the oldest and the newest protocol version that the sender support
 common. Hellos and proofs have the same form in all versions, so that a refused node learns the reason. Any new data
 goes into the facts.
 
-A release before 0.10.0 is refused by its version number, because members rely on everything that 0.10.0 knows.
+A release before 0.11.0 is refused by its version number, because members rely on everything that 0.11.0 knows.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ MAGIC = "django-raftsqlite"
 MAX_FACT_LENGTH = 512
 """The maximum length, in characters, of one value that a handshake reports, such as the SQLite version."""
 
-_TOO_OLD = tuple(f"0.{minor}." for minor in range(10))
+_TOO_OLD = tuple(f"0.{minor}." for minor in range(11))
 _NONCE = 32
 _PROOF = 32
 _REFUSAL = 300
@@ -524,7 +524,7 @@ def _check_release(hello: Hello) -> None:
     if hello.package.startswith(_TOO_OLD):
         raise Unfit(
             f"{_short(hello.source)} runs {MAGIC} {_short(hello.package)}, which is too old for {__version__}. "
-            "Bring all nodes to 0.10.0 first, one release at a time, or stop all nodes and upgrade them together",
+            "Bring all nodes to 0.11.0 first, one release at a time, or stop all nodes and upgrade them together",
             reply=True,
         )
 

@@ -88,11 +88,6 @@ class Dialect:
             return _LOCALES
         return self._of_reads(program, actions)
 
-    @property
-    def has_full_text(self) -> bool:
-        """Whether the schema has a table that puts its own writes off until a later statement."""
-        return any(module.startswith("fts") for module in self._stored.values())
-
     @cached_property
     def _stored(self) -> dict[str, str]:
         """The module of each table and view in the schema, which is "" for an ordinary one."""

@@ -18,9 +18,7 @@ import apsw
 from ..determinism.connections import SQLiteConnection
 from ..determinism.functions import COUNTING
 from ..errors import StatementError
-from ..rules import rules_of
 from ..service_tables import NOT_DERIVED, PREFIX
-from ..tables import read_protocol
 from ..text import DML, MAX_CACHED_LENGTH, first_word, quoted, replaces, target_table, traits
 from .collisions import Collisions, collisions_in
 from .compiling import Actions, actions_of, program_of
@@ -117,17 +115,7 @@ class Judge:
         judgement = self._judgements.get(self._connection, sql)
         if judgement.refusal:
             raise StatementError(0, judgement.refusal, "unsupported")
-        if judgement.counters and (counted := judgement.counters - {"last_insert_rowid"}) and self._may_miscount():
-            why = "after another write is refused until all members are upgraded, since the database has a full-text"
-            raise StatementError(0, f"{min(counted)}() {why} table. Pass the count as a parameter.", "unsupported")
         return judgement
-
-    def _may_miscount(self) -> bool:
-        """Return whether apply could add a full-text table's own writes to the counters of the next statement."""
-        connection = self._connection()
-        if not connection.counters.written() or rules_of(read_protocol(connection)).steadies_counters:
-            return False
-        return Dialect(connection, self._contents).has_full_text
 
     def forget(self) -> None:
         """Discard the judgements, because the schema or a pragma has changed."""

@@ -10,7 +10,7 @@ from math import inf
 from types import SimpleNamespace
 from unittest.mock import Mock
 
-from django_raftsqlite.core.common.protocols import NEWEST
+from django_raftsqlite.core.common.protocols import NEWEST, OLDEST
 from django_raftsqlite.core.common.timing import RECLAIM_SECONDS
 from django_raftsqlite.core.node.cluster.health import Health, RequestRefused
 from django_raftsqlite.core.node.cluster.leader import Leader
@@ -256,12 +256,12 @@ def test_an_entry_tells_its_leaders_clock() -> None:
 
 def test_under_an_older_protocol_each_leader_proposes_a_newer_one_before_all_that_is_queued() -> None:
     cluster = ScriptedCores()
-    cluster.protocol = 9
+    cluster.protocol = OLDEST - 1
     cluster.elect("n1")
     cluster.submit("n2", cluster.request("n2", b"x"))
     cluster.deliver()
     assert cluster.log == []
-    assert cluster.cores["n1"].leader.begin_protocol(10)
+    assert cluster.cores["n1"].leader.begin_protocol(OLDEST)
     cluster.commit_all()
     assert [decode_entry(entry).items[0].kind for entry in cluster.log] == [ItemKind.PROTOCOL, ItemKind.TRANSACTION]
     assert not cluster.cores["n1"].leader.needs_protocol

@@ -19,9 +19,9 @@ MEMBERS = ("a:1", "b:1", "c:1")
 class Leader:
     """The leader's Protocol with what is around it: ``heard``, ``used``, and the versions it has ``raised`` to."""
 
-    def __init__(self, speaks: tuple[int, int] = (10, 11), members: tuple[str, ...] = MEMBERS) -> None:
+    def __init__(self, speaks: tuple[int, int] = (11, 12), members: tuple[str, ...] = MEMBERS) -> None:
         self.heard: dict[str, dict[str, Any]] = {}
-        self.used = 10
+        self.used = 11
         self.is_new = self.needs_protocol = False
         self.ids = {"a:1": b"i" * 16}
         self.raised: list[int] = []
@@ -59,29 +59,29 @@ class Leader:
 
 def test_the_leader_raises_it_once_all_members_speak_it() -> None:
     leader = Leader()
-    leader.hear(b=11, c=11)
-    assert leader.tick() == [11]
-    assert leader.tick() == [11], "once in a term"
-    assert leader.tick(term=2) == [11, 11], "the entry of the last leadership may be lost"
-    leader.used = 11
-    assert leader.tick(term=3) == [11, 11]
+    leader.hear(b=12, c=12)
+    assert leader.tick() == [12]
+    assert leader.tick() == [12], "once in a term"
+    assert leader.tick(term=2) == [12, 12], "the entry of the last leadership may be lost"
+    leader.used = 12
+    assert leader.tick(term=3) == [12, 12]
 
 
 def test_it_waits_for_a_node_that_was_admitted_before_the_entry_was_written() -> None:
     leader = Leader()
-    leader.hear(b=11, c=11)
-    assert leader.tick() == [11]
+    leader.hear(b=12, c=12)
+    assert leader.tick() == [12]
     assert leader.confirm()
     leader.members = (*MEMBERS, "d:1")
-    leader.hear(b=11, c=11, d=10)
+    leader.hear(b=12, c=12, d=11)
     assert not leader.confirm()
-    assert leader.expected == [11], "admissions pause only for an entry that is written"
-    assert leader.tick() == [11]
-    leader.hear(b=11, c=11, d=11)
-    assert leader.tick() == [11, 11]
+    assert leader.expected == [12], "admissions pause only for an entry that is written"
+    assert leader.tick() == [12]
+    leader.hear(b=12, c=12, d=12)
+    assert leader.tick() == [12, 12]
 
 
-@pytest.mark.parametrize("heard", [{}, {"b": 11}, {"b": 11, "c": 10}, {"b": 11, "c": None}, {"b": 11, "d": 11}])
+@pytest.mark.parametrize("heard", [{}, {"b": 12}, {"b": 12, "c": 11}, {"b": 12, "c": None}, {"b": 12, "d": 12}])
 def test_it_is_not_raised_while_one_does_not_speak_it_or_is_not_heard(heard: dict[str, Any]) -> None:
     """A member that is away may have been upgraded, or not."""
     leader = Leader()
@@ -90,12 +90,12 @@ def test_it_is_not_raised_while_one_does_not_speak_it_or_is_not_heard(heard: dic
 
 
 def test_it_is_raised_to_the_newest_that_all_speak() -> None:
-    leader = Leader(speaks=(10, 14))
-    leader.hear(b=12, c=13)
-    assert leader.tick() == [12]
-    leader.used = 12
-    leader.hear(b=18, c=18)
-    assert leader.tick() == [12, 14]
+    leader = Leader(speaks=(11, 15))
+    leader.hear(b=13, c=14)
+    assert leader.tick() == [13]
+    leader.used = 13
+    leader.hear(b=19, c=19)
+    assert leader.tick() == [13, 15]
 
 
 @pytest.mark.parametrize(
@@ -103,37 +103,37 @@ def test_it_is_raised_to_the_newest_that_all_speak() -> None:
 )
 def test_only_a_leader_that_is_established_raises_it(role: str, established: bool) -> None:
     leader = Leader()
-    leader.hear(b=11, c=11)
+    leader.hear(b=12, c=12)
     assert leader.tick(role, established=established) == []
 
 
 def test_a_cluster_of_one_uses_what_it_speaks() -> None:
-    assert Leader(members=("a:1",)).tick() == [11]
+    assert Leader(members=("a:1",)).tick() == [12]
 
 
 def test_a_member_that_is_removed_is_not_waited_for() -> None:
     leader = Leader()
-    leader.hear(b=11)
+    leader.hear(b=12)
     assert leader.tick() == []
     leader.members = ("a:1", "b:1")
-    assert leader.tick() == [11]
+    assert leader.tick() == [12]
 
 
 def test_who_is_waited_for_is_told() -> None:
     leader = Leader()
-    leader.hear(b=10)
+    leader.hear(b=11)
     assert leader.protocol.status() == {
-        "used": 10,
-        "speaks": [10, 11],
-        "waits_for": ["b:1 speaks 10 at most", "c:1 has not been heard from"],
+        "used": 11,
+        "speaks": [11, 12],
+        "waits_for": ["b:1 speaks 11 at most", "c:1 has not been heard from"],
     }
-    assert describe_blockers(leader.protocol.blockers(10)) == []
-    leader.used = 11
+    assert describe_blockers(leader.protocol.blockers(11)) == []
+    leader.used = 12
     assert leader.protocol.status()["waits_for"] == []
 
 
-@pytest.mark.parametrize("used", [1, 9])
-@pytest.mark.parametrize(("heard", "first"), [({"b": 11, "c": 11}, 11), ({"b": 11, "c": 10}, 10), ({"b": 11}, 10)])
+@pytest.mark.parametrize("used", [1, 10])
+@pytest.mark.parametrize(("heard", "first"), [({"b": 12, "c": 12}, 12), ({"b": 12, "c": 11}, 11), ({"b": 12}, 11)])
 def test_an_older_protocol_is_left_even_without_a_member(used: int, heard: dict[str, int], first: int) -> None:
     leader = Leader()
     leader.used, leader.needs_protocol = used, True
@@ -144,17 +144,17 @@ def test_an_older_protocol_is_left_even_without_a_member(used: int, heard: dict[
 def test_the_first_protocol_waits_for_a_members_report_only_while_the_leader_is_new() -> None:
     leader = Leader()
     leader.used, leader.needs_protocol, leader.is_new = 1, True, True
-    leader.hear(b=11)
+    leader.hear(b=12)
     assert leader.tick() == []
     leader.is_new = False
-    assert leader.tick() == [10]
+    assert leader.tick() == [11]
 
 
 def test_a_new_leader_begins_as_soon_as_all_have_reported_and_the_founders_ids_are_recorded() -> None:
     leader = Leader()
     leader.used, leader.needs_protocol, leader.is_new = 1, True, True
-    leader.hear(b=11, c=11)
+    leader.hear(b=12, c=12)
     ids, leader.ids = leader.ids, {}
     assert leader.tick() == []
     leader.ids = ids
-    assert leader.tick() == [11]
+    assert leader.tick() == [12]

@@ -1,4 +1,4 @@
-"""A member of a release before 0.10.0 is told that it is too old, and nobody else is."""
+"""A member of a release before 0.11.0 is told that it is too old, and nobody else is."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ def shake(*, dialer=None, acceptor=None, secret="s3cret"):
     return sides
 
 
-@pytest.mark.parametrize("release", [f"0.{minor}.0" for minor in range(1, 10)])
+@pytest.mark.parametrize("release", [f"0.{minor}.0" for minor in range(1, 11)])
 @pytest.mark.parametrize("side", ["dialer", "acceptor"])
 def test_an_old_release_is_refused_with_the_cure(side, release):
     """The status shows the text of an Unfit, whichever side has dialled."""
-    with pytest.raises(Unfit, match=rf"'{release}', which is too old .* to 0\.10\.0 first") as caught:
+    with pytest.raises(Unfit, match=rf"'{release}', which is too old .* to 0\.11\.0 first") as caught:
         shake(**{side: release})
     assert caught.value.answer == {"refused": str(caught.value)}
 
@@ -43,7 +43,7 @@ def test_a_caller_without_the_secret_cannot_make_a_member_look_old():
         shake(dialer="0.8.0", secret="another")
 
 
-@pytest.mark.parametrize("release", ["0.10.0", "0.10.1", "0.40.0", "0.90.0", "1.0.1"])
+@pytest.mark.parametrize("release", ["0.11.0", "0.11.1", "0.40.0", "0.90.0", "1.0.1"])
 @pytest.mark.parametrize("side", ["dialer", "acceptor"])
 def test_a_later_release_gets_a_session(side, release):
     assert all(each.done for each in shake(**{side: release}))

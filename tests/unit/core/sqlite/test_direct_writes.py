@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from django.db.backends.sqlite3._functions import register as django_functions
 
+from django_raftsqlite.core.common.protocols import OLDEST
 from django_raftsqlite.core.sqlite.determinism.connections import open_reader
 from django_raftsqlite.core.sqlite.determinism.functions import FunctionRegistry
 from django_raftsqlite.core.sqlite.sql.classify import classify
@@ -156,7 +157,7 @@ def test_the_schema_is_read_again_when_somebody_says_so_or_nobody_would(make_rep
     assert known.get(lambda: reader).is_provisional
     replica.done("CREATE TRIGGER r AFTER INSERT ON t BEGIN DELETE FROM t; END")
     assert known.get(lambda: reader).reacting == {"t"}
-    replica.apply(use_protocol(10))
+    replica.apply(use_protocol(OLDEST))
     replica.done("DROP TRIGGER r")
     assert (known.get(lambda: reader).definitions, known.get(lambda: reader).reacting) == (1, frozenset())
     replica.done("CREATE VIEW v AS SELECT 1")

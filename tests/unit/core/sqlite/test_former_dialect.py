@@ -6,11 +6,9 @@ from contextlib import closing
 
 import pytest
 
-from django_raftsqlite.core.sqlite.dry_run.speculative import SpeculativeConnection
 from django_raftsqlite.core.sqlite.entry import Counts, Status
-from django_raftsqlite.core.sqlite.errors import StatementError
 
-from .replay import REGISTRARS, Replica, open_origin, statement, use_protocol
+from .replay import Replica, open_origin, statement, use_protocol
 
 
 def replica_at(folder, protocol: int) -> closing[Replica]:
@@ -40,18 +38,6 @@ def test_changes_counts_a_full_text_tables_own_write_only_in_an_older_entry(tmp_
         counting = statement("INSERT INTO t SELECT changes()")._replace(counts=Counts(2, 2, 2))
         replica.done("INSERT INTO found VALUES ('a'), ('b')", counting)
         assert replica.rows("SELECT * FROM t") == [(stored,)]
-
-
-def test_no_new_entry_of_the_older_protocol_can_miscount(tmp_path):
-    with replica_at(tmp_path, 10) as replica:
-        replica.done("CREATE TABLE t (x UNIQUE)", "CREATE VIRTUAL TABLE found USING fts5 (a)")
-        counting = statement("INSERT INTO t SELECT changes()")._replace(counts=Counts(2, 2, 2))
-        with closing(SpeculativeConnection(replica.path, REGISTRARS, durable=False)) as speculative:
-            speculative.begin({})
-            assert speculative.execute(counting).rowcount == 1
-            speculative.execute(statement("INSERT INTO found VALUES ('a')"))
-            with pytest.raises(StatementError, match="until all members are upgraded"):
-                speculative.execute(counting)
 
 
 @pytest.mark.parametrize(("protocol", "is_noticed"), [(10, False), (11, True)])
