@@ -116,7 +116,7 @@ def _equal_decimals(difference: Difference) -> bool:
         return False
     # PostgreSQL must have our places too, for some row.
     spellings = "".join(repr(difference.answers(part)[0]) for part in difference.case.parts())
-    return all(repr(each.seen) in spellings for each in difference.found)
+    return {str(each.seen) for each in difference.found} <= set(re.findall(r"-?\d[\d.E-]*", spellings))
 
 
 @listed("If an array takes decimals with different places")
@@ -138,7 +138,7 @@ def _zeros_in_json(difference: Difference) -> bool:
     def without_zeros(text: str) -> str:
         return re.sub(r"(\.\d+?)0+\b", r"\1", text)
 
-    return difference.has(r"to_jsonb|jsonb_build") and difference.only(
+    return difference.has(r"to_jsonb|jsonb_build|jsonb_agg") and difference.only(
         str, lambda left, right: without_zeros(left) == right
     )
 

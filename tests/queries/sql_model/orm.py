@@ -48,6 +48,7 @@ add(
 )
 add("case.extra", "ids(parts.extra(order_by=['part.$column', '-id']))", types=SCALARS)
 
+words("casing", "'LOWER'  'UPPER'  'INITCAP'")
 words("method", "2x 'as_sql'  'as_postgresql'")
 add(
     "$.own",
@@ -80,6 +81,8 @@ add(
     """
     2x ids(parts.filter(<bool.declared>))
     0.3x ids(parts.exclude(<bool.declared>))
+    0.5x selected(Func(<text.operand>, function=<casing>))
+    0.3x selected(func('(%s - %s)', [<date.operand>, <date.value>], IntegerField()))
     0.3x selected(Upper(<text.own>))
     0.3x selected(<num.own> * F('rate'))
     0.3x parts.aggregate(x=Sum(<num.own>))
@@ -97,6 +100,11 @@ add(
     deleted(parts.filter(own('$column', lookup(<method>, <infix>), <$.value>)))
     """,
     types=SCALARS,
+)
+add(
+    "case.lookup",
+    "2x ids(parts.filter(own('$column', lookup('as_sql', '%s <> %s'), <$.value>)))",
+    types="stamp uuid num span",
 )
 words("matching", "'%s LIKE %s'  '%s ILIKE %s'  '%s NOT LIKE %s'  'lower(%s) LIKE lower(%s)'")
 words("like", "'%MILE'  'a%'  'É%'  '%l%'  'zoe'")

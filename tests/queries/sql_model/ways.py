@@ -137,7 +137,9 @@ def _operand(value: Any) -> Any:
     if isinstance(value, Jsonb):
         return Value(value.obj, models.JSONField())
     if isinstance(value, list):
-        return Value(value, ArrayField(Value(value[0] if value else 0).output_field))
+        field = Value(value[0] if value else 0).output_field
+        is_decimal = isinstance(field, models.DecimalField)  # Django cannot cast to an array of them without places
+        return Value(value, ArrayField(models.DecimalField(max_digits=9, decimal_places=3) if is_decimal else field))
     return value if hasattr(value, "resolve_expression") else Value(value)
 
 
