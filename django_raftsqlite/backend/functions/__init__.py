@@ -9,6 +9,7 @@ both from :mod:`django_raftsqlite.core.exceptions`. The application gets Django'
 
 - ``decimals``, ``numbers``, ``times``, ``text``, ``json`` and ``arrays`` compute with those types.
 - ``casts`` converts from and to text, and ``regex`` and ``quick_regex`` translate regular expressions.
+- ``intervals``, ``formats`` and ``json_edits`` have the functions `pg3_*`, which raw SQL needs. They share ``nulls``.
 - ``search``, ``trigrams`` and ``unaccent`` serve ``django.contrib.postgres``, and share ``words``.
 - ``collation`` computes the keys by which text sorts under a locale.
 - ``everyday`` has those that keep PostgreSQL's names. A project may replace them, so they are registered apart.
@@ -26,7 +27,10 @@ from . import (
     casts,
     collation,
     decimals,
+    formats,
+    intervals,
     json,
+    json_edits,
     numbers,
     quick_regex,
     regex,
@@ -40,10 +44,15 @@ from . import (
 if TYPE_CHECKING:
     from ...core.sqlite.determinism.functions import FunctionRegistry
 
+_MODULES = (
+    *(arrays, casts, collation, decimals, json, numbers, search, text, times, trigrams, unaccent),
+    *(formats, intervals, json_edits),
+)
+
 
 def register(registry: FunctionRegistry) -> None:
     """Register the modules' FUNCTIONS, AGGREGATES and COLLATIONS, each of which is a sort key, on one connection."""
-    for module in (arrays, casts, collation, decimals, json, numbers, search, text, times, trigrams, unaccent):
+    for module in _MODULES:
         for (name, count), function in module.FUNCTIONS.items():
             registry.create_function(name, count, function, deterministic=True)
     for name, prepared in (("pg1_regex", regex.prepared), ("pg2_regex", quick_regex.prepared)):
