@@ -5,15 +5,17 @@ import os
 import random
 from contextlib import closing, contextmanager
 from datetime import datetime, timedelta
+from functools import partial
+from itertools import product
 
 import apsw
 import pytest
 from django import db
 
 from django_raftsqlite.backend import functions
-from django_raftsqlite.backend.functions import intervals
+from django_raftsqlite.backend.functions import intervals, text_edits
 from django_raftsqlite.backend.functions import json as jsonb
-from django_raftsqlite.core.exceptions import DataError, NotSupportedError
+from django_raftsqlite.core.exceptions import DataError, NotSupportedError, ProgrammingError
 from django_raftsqlite.core.sqlite.determinism.functions import FunctionRegistry
 from tests.support.seeds import choose_seed
 
@@ -21,7 +23,6 @@ from .databases import as_default
 
 CALLS = int(os.environ.get("RAFTSQLITE_CALLS", "400"))
 ZONES = ["UTC", "Europe/Berlin", "America/St_Johns", "Asia/Kathmandu", "America/Sao_Paulo"]
-REJECTED = "raises DataError"
 
 
 @pytest.fixture
@@ -48,12 +49,12 @@ def compare(databases):
                 with databases.postgresql.cursor() as cursor:
                     (value,) = cursor.execute(f"SELECT {sql}", dict(zip("abcd", case, strict=False))).fetchone()
                 expected = None if value is None else stored(value)
-            except db.DataError:
-                expected = REJECTED
+            except (db.DataError, db.ProgrammingError) as error:
+                expected = f"raises {type(error).__name__}"
             try:
                 seen = function(*case)
-            except DataError:
-                seen = REJECTED
+            except (DataError, ProgrammingError) as error:
+                seen = f"raises {type(error).__name__}"
             except NotSupportedError:
                 refused += 1
                 continue
@@ -150,6 +151,12 @@ def test_a_cast_to_timestamp_ignores_an_offset(same, rng):
     same("pg3_timestamp", "%(a)s::text::timestamp", zip([*texts, "2026-02-30", "x", "2026-1-2T3:04", None]), str)
 
 
+@pytest.mark.parametrize("text", ["Jan 2 2026", "today", "2026-01-02 24:00", "2026-01-02 23:59:60"])
+def test_a_timestamp_that_only_postgresql_reads_is_refused(call, text):
+    with pytest.raises(NotSupportedError, match="this form of a timestamp"):
+        call("pg3_timestamp", text)
+
+
 def test_a_date_is_made_of_valid_parts(same, rng):
     cases = draw(lambda: (rng.choice([0, 1, 1900, 2024, 9999, None]), rng.randint(0, 13), rng.randint(-1, 32)))
     same("pg3_make_date", "make_date(%(a)s, %(b)s, %(c)s)", cases, str)
@@ -244,3 +251,122 @@ def test_json_is_edited_alike(same, rng, name, sql, operand):
         "none": list,
     }
     same(f"pg3_json_{name}", f"({sql})::text", draw(lambda: (text(), *operands[operand]())), jsonb.canonical)
+
+
+# ---- numbers
+
+
+def number_format(rng):
+    whole = pieces(rng, "99990,G", 6) + rng.choice("90")
+    marks = [*whole, *rng.choice(["", rng.choice(".D") + pieces(rng, "990", 3) + rng.choice("90")])]
+    for extra in rng.choices(["FM", "FM", "fm", "S", "MI", " ", "$", "%", '"kg 9"', '\\"', "é", ".", ","], k=3):
+        if rng.random() < 0.6:
+            marks.insert(rng.choice([0, len(marks), rng.randint(0, len(marks))]), extra)
+    return "".join(marks)
+
+
+def test_a_number_is_formatted_alike(compare, call, rng):
+    def decimal():
+        return f"{rng.choice([0, 1, 1, -1, -1]) * rng.random() * 10 ** rng.randint(-3, 6):.{rng.randrange(5)}f}"
+
+    def refusals(cases):
+        return compare(partial(call, "pg3_number_to_char"), "to_char(%(a)s::numeric, %(b)s)", cases)
+
+    everyday = ["FM999,999.00", "9G999D99", "000", "S999", "999MI", "FM990.0%", '$99.99" each"', "", None]
+    assert refusals([(decimal(), template) for template in everyday]) == 0
+    assert refusals(draw(lambda: (decimal(), number_format(rng)))) < CALLS / 4
+
+
+def test_percentiles_are_alike(same, rng):
+    def fraction():
+        return rng.choice([0, 1, 0.5, 0.9, 0.95, 0.1, rng.random(), rng.random(), -0.1, 1.5, None])
+
+    def values():
+        return json.dumps(sorted(rng.choice([rng.uniform(-9, 1e6), 3]) for _ in range(rng.randrange(12))))
+
+    ordered = "(%(b)s::float8) WITHIN GROUP (ORDER BY x::float8) FROM"
+    sql = f"(SELECT percentile_cont{ordered} jsonb_array_elements_text(%(a)s) x)"
+    same("pg3_percentile_cont", sql, draw(lambda: (values(), fraction())))
+    sql = f"(SELECT percentile_disc{ordered} generate_series(0, %(a)s - 1) x)"
+    same("pg3_percentile_place", sql, draw(lambda: (rng.randrange(31), fraction())))
+
+
+# ---- text
+
+EVERYDAY_PATTERNS = r"""
+[^0-9] \s+ ^(\w+)@(.*)$ ^https?://(www\.)? ^https?://(?:www\.)?([^/]+) ^\s+|\s+$ <[^>]*> <.*?> ^(.*)\.(.*)$ .*/ \d+
+(\d{3})(\d{2}) \.(jpg|jpeg|png)$ (http|https):// \s*,\s* (^|\s)a \ya\y [0-9]+(\.[0-9]+)? (?<=@)\w+ x* (?n)^. ( é+
+"""
+TEXTS = ["", " a  b, c ", "Zoë@É.org", "https://www.a.b/c.jpeg", "HTTP://www./", "<b>12345.60</b>\na", None]
+REPLACE = "regexp_replace(%(a)s::text, %(b)s::text, %(c)s::text, %(d)s::text)"
+SUBSTRING = "substring(%(a)s::text FROM %(b)s::text)"
+
+
+def pattern(rng, depth=2):
+    def part():
+        if rng.random() < 0.1:
+            return rng.choice(["^", "$", r"\y", "(?=a)", "(?<!b)", "(?!(c))"])
+        atom = rng.choice([*"aabbcA .", "[ab]", "[^a]", r"\w"])
+        if depth and rng.random() < 0.3:
+            atom = f"{rng.choice(['(', '(', '(?:'])}{pattern(rng, depth - 1)})"
+        return atom + rng.choice([*[""] * 12, *"**++??", "{2}", "{1,2}", "{1,1}", rng.choice(["*?", "+?", "??"])])
+
+    return "|".join("".join(part() for _ in range(rng.randint(0, 4))) for _ in range(rng.choice([1, 1, 1, 2])))
+
+
+def test_words_get_capitals_alike(same, rng):
+    same("pg3_initcap", "initcap(%(a)s::text)", draw(lambda: (pieces(rng, "aBzZ1 _-'éÉßǆǅİıΣς中²٣ⓐ😀\u0301", 9),)))
+
+
+def test_everyday_patterns_extract_and_replace_alike(same):
+    cases = list(product(TEXTS, EVERYDAY_PATTERNS.split()))
+    same("pg3_regexp_substring", SUBSTRING, cases)
+    flagged = [(*case, r"[\2\1\&\\1\x\0]", flags) for case in cases for flags in ("", "g", "gi", "ic", "z")]
+    same("pg3_regexp_replace", REPLACE, flagged)
+
+
+def test_a_pattern_finds_the_same_match_or_is_refused(compare, call, rng):
+    drawn = draw(lambda: pattern(rng))
+    cases = [(pieces(rng, "aaabbcA é", 12), each) for each in drawn for _ in range(4)]
+    assert compare(partial(call, "pg3_regexp_substring"), SUBSTRING, cases) < len(cases) * 0.6
+    flagged = [(*case, r"<\&|\1|\2|\3>", rng.choice(["", "g", "g", "gi"])) for case in cases]
+    assert compare(partial(call, "pg3_regexp_replace"), REPLACE, flagged) < len(cases) * 0.6
+
+
+@pytest.mark.parametrize("unsure", ["a|ab", "[ab]*(bc)?", "a*?b*", "(a|b)c*?", r"(a)\1", "(?:(a)|b)+", "(a+)+"])
+def test_a_pattern_that_could_match_otherwise_is_refused(call, unsure):
+    with pytest.raises(NotSupportedError, match="might choose another match"):
+        call("pg3_regexp_substring", "abc", unsure)
+
+
+def test_a_long_text_is_replaced_alike(same):
+    same("pg3_regexp_replace", REPLACE, [("zoë@x, " * 20_000, each, r"\2", "g") for each in (r"(\w+)@(\w+),", "a+b")])
+
+
+def test_a_slow_search_ends_at_the_limit():
+    replace = text_edits.searching_functions(0.2)["pg3_regexp_replace", 4]
+    with pytest.raises(TimeoutError, match=r"more than 0.2 s for one text: 'a\*a\*"):
+        replace("a" * 500, "a*" * 12 + "b", "", "g")
+
+
+def test_a_replacement_cannot_use_up_the_memory(call, monkeypatch):
+    monkeypatch.setattr(text_edits, "MAX_CHARACTERS", 100)
+    monkeypatch.setattr(text_edits, "MAX_CAPTURES", 20)
+    assert call("pg3_regexp_replace", "a" * 20, "a", "12345", "g") == "12345" * 20
+    with pytest.raises(DataError, match="too large"):
+        call("pg3_regexp_replace", "a" * 20, "a", "123456", "g")
+    with pytest.raises(NotSupportedError, match="more than 20 matches"):
+        call("pg3_regexp_replace", "a" * 21, "a", "", "g")
+
+
+def test_a_date_is_read_alike(compare, call, rng):
+    def case():
+        fields = rng.sample(["YYYY", *rng.sample(["MM", "dd"], rng.choice([1, 2, 2]))], 2)
+        fields += {"YYYY", "MM", "dd"}.difference(fields) if rng.random() < 0.8 else []
+        values = {"YYYY": rng.choice([2023, 2024, 24]), "MM": rng.randint(0, 13), "dd": rng.randint(0, 32)}
+        separator = rng.choice(["-", "/", ".", " ", "", ". "])
+        digits = [str(values[field]).zfill(rng.choice([len(field), len(field), 0])) for field in fields]
+        text = rng.choice([*[separator] * 6, "-", " "]).join(digits)
+        return rng.choice([*[""] * 8, " ", "x"]) + text + rng.choice(["", "", " 10:30", "T1"]), separator.join(fields)
+
+    assert compare(partial(call, "pg3_to_date"), "to_date(%(a)s, %(b)s)::text", draw(case)) < CALLS / 3

@@ -9,7 +9,8 @@ both from :mod:`django_raftsqlite.core.exceptions`. The application gets Django'
 
 - ``decimals``, ``numbers``, ``times``, ``text``, ``json`` and ``arrays`` compute with those types.
 - ``casts`` converts from and to text, and ``regex`` and ``quick_regex`` translate regular expressions.
-- ``intervals``, ``formats`` and ``json_edits`` have the functions `pg3_*`, which raw SQL needs. They share ``nulls``.
+- ``intervals``, ``formats``, ``number_formats``, ``json_edits``, ``text_edits`` and ``percentiles`` have the
+  functions `pg3_*`, which raw SQL needs. ``nulls`` and ``sure_patterns`` serve them.
 - ``search``, ``trigrams`` and ``unaccent`` serve ``django.contrib.postgres``, and share ``words``.
 - ``collation`` computes the keys by which text sorts under a locale.
 - ``everyday`` has those that keep PostgreSQL's names. A project may replace them, so they are registered apart.
@@ -31,11 +32,14 @@ from . import (
     intervals,
     json,
     json_edits,
+    number_formats,
     numbers,
+    percentiles,
     quick_regex,
     regex,
     search,
     text,
+    text_edits,
     times,
     trigrams,
     unaccent,
@@ -46,7 +50,7 @@ if TYPE_CHECKING:
 
 _MODULES = (
     *(arrays, casts, collation, decimals, json, numbers, search, text, times, trigrams, unaccent),
-    *(formats, intervals, json_edits),
+    *(formats, intervals, json_edits, number_formats, percentiles, text_edits),
 )
 
 
@@ -57,6 +61,8 @@ def register(registry: FunctionRegistry) -> None:
             registry.create_function(name, count, function, deterministic=True)
     for name, prepared in (("pg1_regex", regex.prepared), ("pg2_regex", quick_regex.prepared)):
         registry.create_function(name, 3, regex.matcher(prepared, registry.search_seconds), deterministic=True)
+    for (name, count), function in text_edits.searching_functions(registry.search_seconds).items():
+        registry.create_function(name, count, function, deterministic=True)
     for name, aggregate in (decimals.AGGREGATES | numbers.AGGREGATES).items():
         registry.create_window_function(name, 1, aggregate)
     for module in (arrays, casts, collation, decimals, json):

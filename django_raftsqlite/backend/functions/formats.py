@@ -77,18 +77,20 @@ _OF_ZONES: Final = ("TZ", "TZH", "TZM", "OF")
 
 _CAPITALS: Final = [*_NUMBERS, *_FRACTIONS, *_NAMES, *_OF_ZONES, "Y,YYY"]
 _PATTERNS: Final = [*_CAPITALS, *map(str.lower, _CAPITALS), "Month", "Mon", "Day", "Dy"]
-PIECE: Final = re.compile(
+LITERAL: Final = r'"(?P<quoted>(?:\\.|[^"])*+)"?|(?:\\(?="))?(?P<plain>.)'
+"""The pattern for a text between double quotes in a format, or for another character that stands for itself."""
+_PIECE: Final = re.compile(
     r"(?P<prefix>FM|fm|TM|tm)?(?:"
     rf"(?P<pattern>{'|'.join(map(re.escape, sorted(_PATTERNS, key=len, reverse=True)))})(?P<suffix>TH|th|SP)?"
-    r'|"(?P<quoted>(?:\\.|[^"])*+)"?|(?:\\(?="))?(?P<plain>.)|\Z)',
+    rf"|{LITERAL}|\Z)",
     re.DOTALL,
 )
 """One piece of a format: a pattern with its modifiers, a quoted text, or another character."""
 
 
-def unquoted(text: str) -> str:
-    """Return what a text between double quotes in a format stands for."""
-    return re.sub(r"(?s)\\(.)", r"\1", text)
+def literal_of(piece: re.Match[str]) -> str:
+    """Return the text that :data:`LITERAL` has matched in a piece of a format."""
+    return piece["plain"] or re.sub(r"(?s)\\(.)", r"\1", piece["quoted"] or "")
 
 
 def _ordinal_suffix(digits: str) -> str:
@@ -126,7 +128,7 @@ def _zone_text(pattern: str, at: datetime, fills: bool) -> str:
 def _written(piece: re.Match[str], at: datetime) -> str:
     pattern = piece["pattern"]
     if pattern is None:
-        return piece["plain"] or unquoted(piece["quoted"] or "")
+        return literal_of(piece)
     if piece["prefix"] in {"TM", "tm"}:
         raise NotSupportedError("to_char() does not support the prefix TM, which depends on the server's locale")
     fills = not piece["prefix"]
@@ -148,7 +150,7 @@ def to_char(moment: Any, template: Any, zone: str | None) -> str | None:
     if len(template := str(template)) > MAX_LENGTH:
         raise NotSupportedError(f"to_char() does not support a format of more than {MAX_LENGTH} characters")
     at = moment_of(moment).replace(tzinfo=None if zone is None else times.zone(zone))
-    return "".join([_written(piece, at) for piece in PIECE.finditer(template)])
+    return "".join([_written(piece, at) for piece in _PIECE.finditer(template)])
 
 
 FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {("pg3_to_char", 3): to_char}

@@ -247,6 +247,14 @@ def _age_part(unit: str, later: Any, earlier: Any) -> int:
     return parts[unit] if last == moment_of(later) else -parts[unit]
 
 
+def _not_a_timestamp(text: str) -> Exception:
+    """Return DataError for a text that PostgreSQL surely rejects too, and otherwise NotSupportedError."""
+    has_iso_form = re.fullmatch(r"(?a)\d{4}-\d\d?-\d\d?(?:[ T](?!24)\d\d:\d\d(?::(?!60)\d\d)?)?", text)
+    if has_iso_form or not re.search(r"(?ai)\d|epoch|infinity|now|today|tomorrow|yesterday", text):
+        return DataError(f"invalid input syntax for type timestamp: {text!r:.80}")
+    return NotSupportedError(f"this form of a timestamp is not supported: {text!r:.80}. Write '2026-01-02 03:04:05'")
+
+
 def _timestamp(text: Any) -> str:
     """Cast a text to a timestamp without a time zone, which ignores an offset."""
     try:
@@ -254,9 +262,7 @@ def _timestamp(text: Any) -> str:
     except OverflowError:
         raise DataError(_OUT_OF_RANGE) from None
     except ValueError:
-        raise DataError(
-            f"invalid input syntax for type timestamp: {text!r:.80} (only ISO 8601 is understood)"
-        ) from None
+        raise _not_a_timestamp(str(text)) from None
     if abs(moment.utcoffset() or timedelta()) >= timedelta(hours=16):
         raise DataError(f"time zone displacement out of range: {text!r:.80}")
     return str(moment.replace(tzinfo=None))

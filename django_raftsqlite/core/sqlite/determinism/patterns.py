@@ -15,6 +15,7 @@ import re
 import signal
 import subprocess
 import weakref
+from array import array
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import lru_cache
@@ -55,18 +56,29 @@ def limited(search: Search, limit: float) -> Search:
         if not isinstance(pattern, str) or value is None:
             return search(pattern, value)
         text = value if isinstance(value, str) else str(value)
-        if _price(pattern).of(text) <= _FAST_STEPS:
-            return search(pattern, text)
-        try:
-            process = _take()
-        except OSError as error:
-            raise_if_interruption(error)
-            if limit < APPLY_TIMEOUT_SECONDS:
-                raise
-            return search(pattern, text)  # the write passed a dry run before the commit
-        return process.search(pattern, text, limit)
+        process = _process_for(pattern, text, limit)
+        return search(pattern, text) if process is None else process.search(pattern, text, limit)
 
     return regexp
+
+
+def spans(pattern: str, text: str, most: int, limit: float) -> array[int]:
+    """Return what :func:`.matcher.spans` does for ``most`` matches, under the same ``limit`` as :func:`limited`."""
+    process = _process_for(pattern, text, limit)
+    return matcher.spans(pattern, text, most) if process is None else process.spans(pattern, text, most, limit)
+
+
+def _process_for(pattern: str, text: str, limit: float) -> _Process | None:
+    """Return a helper process for a search, or None if the search is to run in this process."""
+    if _price(pattern).of(text) <= _FAST_STEPS:
+        return None
+    try:
+        return _take()
+    except OSError as error:
+        raise_if_interruption(error)
+        if limit < APPLY_TIMEOUT_SECONDS:
+            raise
+        return None  # the write passed a dry run before the commit
 
 
 def too_slow(pattern: str, limit: float) -> InternalTimeoutError:
@@ -199,12 +211,30 @@ class _Process:
 
     def search(self, pattern: str, text: str, limit: float) -> bool:
         """Return whether the pattern matches the text. Raises TimeoutError, OSError or re.error."""
+        return self._ask(pattern, text, 0, limit).startswith(matcher.FOUND)
+
+    def spans(self, pattern: str, text: str, most: int, limit: float) -> array[int]:
+        """Return the positions of the first ``most`` matches. Raises the same errors as :meth:`search`."""
+        return array("q", self._ask(pattern, text, most, limit)[1:])
+
+    def _read_exactly(self, size: int) -> bytes:
+        received = bytearray()
+        while len(received) < size:
+            if not (more := self.output.read(size - len(received))):
+                raise OSError("the process that matches regular expressions ended within an answer")
+            received += more
+        return bytes(received)
+
+    def _ask(self, pattern: str, text: str, most: int, limit: float) -> bytes:
+        """Return the first byte of the answer, followed by the positions if any are wanted."""
         encoded = [part.encode(errors="surrogatepass") for part in (pattern, text)]
-        unsent = memoryview(b"".join([matcher.REQUEST.pack(limit, *map(len, encoded)), *encoded]))
+        unsent = memoryview(b"".join([matcher.REQUEST.pack(limit, most, *map(len, encoded)), *encoded]))
         try:
             while unsent:
                 unsent = unsent[self.input.write(unsent) :]
             answer = self.output.read(1)
+            if most and answer == matcher.FOUND:
+                answer += self._read_exactly(*matcher.SIZE.unpack(self._read_exactly(matcher.SIZE.size)))
         except BaseException:
             self.popen.kill()
             self.end()
@@ -219,7 +249,7 @@ class _Process:
         _idle.append(self)
         if answer == matcher.INVALID:
             raise re.error("this is not a regular expression", pattern[:80])
-        return answer == matcher.FOUND
+        return answer
 
     def end(self) -> None:
         """Close the pipes and wait for the process to exit."""
