@@ -54,7 +54,6 @@ _TIMES = frozenset({"date", "datetime", "timestamp"})
 _CONVERTED = _TIMES | {"boolean"}
 """The declared types for which :func:`_value` changes more than BLOBs."""
 _TEXTS = ("varchar", "varying character", "nchar", "native character", "nvarchar", "clob")
-_UNREADABLE = "0001-01-01T00:00:00Z"
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _STRING_OR_INFINITY = re.compile(r'("(?:[^"\\]++|\\.)*+")|Infinity')
 _AT_ONCE = 64 * 1024
@@ -122,6 +121,16 @@ def logged(said: str, error: Exception) -> str:
     return f"{said} (error {number} in the node's log)"
 
 
+def failure(error: Exception, options: Options) -> dict[str, Any]:
+    """Return the fields of a result that describe an error. Only the client's own statement has SQLite's codes."""
+    text = explain(error)
+    detailed: dict[str, Any] = {"message": text}
+    if is_of_the_statement(error) and (code := getattr(error, "sqlite_errorcode", None)):
+        detailed["sqlite"] = {"code": code & 0xFF, "extended_code": code}
+    forms: dict[str, dict[str, Any]] = {"v1": {"error": text}, "v2": {"error_v2": detailed}}
+    return forms.get(options.errors, {"error": text, "error_v2": detailed})
+
+
 def result_of(told: StatementOutcome, options: Options) -> dict[str, Any]:
     """Return one of the response's ``results``."""
     found, seconds, reads = told
@@ -137,7 +146,7 @@ def result_of(told: StatementOutcome, options: Options) -> dict[str, Any]:
         case _:
             if options.associative and reads:
                 result["rows"] = []
-            return {**result, "error": explain(found)}
+            return result | failure(found, options)
     if options.timings:
         result["time"] = max(seconds, 1e-9)
     if options.associative and isinstance(found, Written):
@@ -239,15 +248,15 @@ def _value(value: object, declared: str, options: Options) -> object:
         return list(value)
 
 
-def _time(value: int | str) -> str:
-    """Return an RFC 3339 time for a SQLite time string, or for seconds or milliseconds since 1970."""
+def _time(value: int | str) -> int | str:
+    """Return an RFC 3339 time for a SQLite time string, or for seconds or milliseconds since 1970. Others stay."""
     try:
         if isinstance(value, int):
             moment = _EPOCH + timedelta(seconds=value / 1000 if abs(value) > 1e12 else value)
         else:
             moment = datetime.fromisoformat(value)
     except (ValueError, OverflowError):
-        return _UNREADABLE
+        return value
     text = moment.replace(microsecond=0, tzinfo=None).isoformat()
     if moment.microsecond:
         text += f".{moment.microsecond:06d}".rstrip("0")

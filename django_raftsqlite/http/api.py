@@ -31,7 +31,7 @@ from ..core.sqlite.file.copying import NoSpace
 from ..ops.backups.restoring import RestoreFailed
 from ..ops.backups.taking import BackupFailed
 from .addresses import Advertised, urls_of
-from .answers import OUTAGES, StatementOutcome, encode, encode_in_pieces, explain, logged, result_of
+from .answers import OUTAGES, StatementOutcome, encode, encode_in_pieces, explain, failure, logged, result_of
 from .bodies import Body, read_body, read_rest
 from .copies import MAGIC, copy_of, load_file
 from .keys import answer_key, refuse_conditions
@@ -102,7 +102,7 @@ class Api:
         except UsersFault:
             response = _try_again("the users file cannot be read: see the server's log\n")
         except CommitOutcomeUnknown as error:  # no 503, after which some clients send it again
-            response = _json({"results": [{"error": explain(error)}]})
+            response = _json({"results": [failure(error, Options())]})
         except OUTAGES as error:
             nobody = isinstance(error, Unavailable) and error.reason in {"no leader", "no quorum"}
             response = _try_again("leader not found\n" if nobody else f"{explain(error)}\n")
@@ -241,9 +241,9 @@ class Api:
                 return self._load_text(asking, begun + read_rest(body))
             load_file(self._alias, asking.node, begun, body, self._backups)
         except Refused as error:
-            return _json({"results": [{"error": str(error)}]})
+            return _json({"results": [failure(error, asking.options)]})
         except (RestoreFailed, BackupFailed, NoSpace, OSError) as error:
-            return _json({"results": [{"error": logged("the file was not loaded", error)}]})
+            return _json({"results": [failure(Refused(logged("the file was not loaded", error)), asking.options)]})
         return _json({"results": []})
 
     def _load_text(self, asking: ApiRequest, body: bytes) -> HttpResponse:

@@ -51,6 +51,15 @@ SILENCE_SECONDS = 120
 class Refused(Exception):
     """A statement was not run, or its result was withheld. The client may read the message."""
 
+    sqlite_errorcode: int | None = None
+
+    @classmethod
+    def like(cls, error: Exception) -> Refused:
+        """Return a refusal with the text and SQLite's code of a statement's own error."""
+        refused = cls(str(error))
+        refused.sqlite_errorcode = getattr(error, "sqlite_errorcode", None) or getattr(error, "extendedresult", None)
+        return refused
+
 
 class OverLimit(Refused):
     """A statement needs more than a limit allows."""

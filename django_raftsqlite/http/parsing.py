@@ -44,7 +44,8 @@ class Options:
 
     ``level`` is the read level; "auto" means "local" on a learner, and "leader" elsewhere. ``freshness`` is the
     greatest age of a local read, or None for any age. ``longest`` is the client's time limit for its statements, and
-    ``ttl`` is a key's lifetime. ``seen`` comes from the client's session token.
+    ``ttl`` is a key's lifetime. ``seen`` comes from the client's session token. ``errors`` is "v1" or "v2" for
+    only one form of a statement's error.
     """
 
     level: Literal["local", "leader", "auto"] = "leader"
@@ -62,6 +63,7 @@ class Options:
     longest: float | None = None
     ttl: float | None = None
     seen: SeenState | None = None
+    errors: str = ""
 
 
 def parse_options(query: Mapping[str, str]) -> Options:
@@ -78,6 +80,7 @@ def parse_options(query: Mapping[str, str]) -> Options:
         timeout=_duration(query, "timeout"),
         longest=_duration(query, "db_timeout"),
         ttl=_ttl(query),
+        errors=query.get("errors", "").lower(),
         **flags,
     )
 

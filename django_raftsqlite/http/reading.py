@@ -84,7 +84,7 @@ def _read(
                         pass
                 found = yield from select(unit.parts[-1], unit.values)
             except Exception as error:
-                found = Refused(str(error)) if is_of_the_statement(error) else RuntimeError(repr(error))
+                found = Refused.like(error) if is_of_the_statement(error) else RuntimeError(repr(error))
             yield StatementOutcome(found, monotonic() - began, reads=True), room
 
 

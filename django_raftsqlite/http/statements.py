@@ -259,7 +259,7 @@ def _unprepared(model: Model, sql: str, error: apsw.Error) -> Checked:
         model.refuse(used)
     except Refused as refusal:
         return Checked(refusal)
-    return Checked(Refused(str(error)) if model.allowed.limited else None, known=False)
+    return Checked(Refused.like(error) if model.allowed.limited else None, known=False)
 
 
 def _unresolved_names(sql: str) -> list[str]:

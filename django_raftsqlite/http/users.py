@@ -45,7 +45,10 @@ PERMISSIONS = (
     "keys-write",
 )
 _WITH_TABLES = ("query", "execute", "backup", "load")
-_ONLY_IN_RQLITE = ("join", "join-read-only", "join-read-replica", "remove", "snapshot", "ui")
+_ONLY_IN_RQLITE = (
+    *("join", "join-read-only", "join-read-replica", "remove", "demote", "promote"),
+    *("snapshot", "optimize", "cdc-hwm-update", "ui"),
+)
 """Permissions that grant nothing here. They are accepted so that rqlite's files work unchanged."""
 _HASH = re.compile(r"(pbkdf2_sha\d+|argon2|bcrypt(_sha256)?|scrypt|md5)\$")
 

@@ -40,6 +40,12 @@ class Answer(NamedTuple):
         return self.json["results"]
 
 
+def failure(text: str, code: int = 0) -> dict[str, Any]:
+    """Return the result of a statement that has failed, with SQLite's primary ``code`` if the error has one."""
+    sqlite = {"sqlite": {"code": code, "extended_code": code}} if code else {}
+    return {"error": text, "error_v2": {"message": text, **sqlite}}
+
+
 class Client:
     """A client that sends requests to an API, and adds ``headers`` to each request."""
 

@@ -18,7 +18,7 @@ from django_raftsqlite.core.node.api import NodeConfig
 from django_raftsqlite.http.api import Api
 from django_raftsqlite.http.users import Users
 from django_raftsqlite.ops.validation import check_settings
-from tests.support.http_client import Client, hosted_node, users_file
+from tests.support.http_client import Client, failure, hosted_node, users_file
 
 pytestmark = pytest.mark.slow
 
@@ -383,7 +383,7 @@ def test_a_schema_change_that_the_model_cannot_judge_is_refused(limited: Client,
 
 def test_a_statement_that_cannot_be_checked_is_not_sent(limited: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("django_raftsqlite.backend.gateway.batches.Sender.execute", None)
-    assert limited.execute("INSERT INTO copy SELECT * FROM future") == [{"error": "no such table: future"}]
+    assert limited.execute("INSERT INTO copy SELECT * FROM future") == [failure("no such table: future", code=1)]
 
 
 def test_a_backup_has_only_allowed_tables(limited: Client) -> None:
@@ -438,10 +438,10 @@ def test_no_table_is_allowed_by_default(client: Client, node_config: NodeConfig,
     client.execute("CREATE TABLE city(name)")
     users = Users(users_file(tmp_path, {"username": "*", "perms": ["query"]}))
     assert Client(Api("default", node_config, users)).post("/db/query", "SELECT * FROM city").results == [
-        {
-            "error": "the table city is not allowed: add it to RAFTSQLITE_HTTP_TABLES, or give this user the "
+        failure(
+            "the table city is not allowed: add it to RAFTSQLITE_HTTP_TABLES, or give this user the "
             'permission "credentials"'
-        }
+        )
     ]
 
 
@@ -505,3 +505,11 @@ def test_a_list_with_passwords_or_sessions_gives_a_warning(monkeypatch: pytest.M
     assert reported(RAFTSQLITE_HTTP_TABLES=["django_*"]) == ["raftsqlite.W081"]
     monkeypatch.setattr(get_user_model()._meta, "db_table", '"Member"')
     assert reported(RAFTSQLITE_HTTP_TABLES=["member"]) == ["raftsqlite.W081"]
+
+
+@pytest.mark.parametrize("permission", ["snapshot", "demote", "promote", "optimize", "cdc-hwm-update"])
+def test_a_permission_that_only_rqlite_has_is_accepted_and_grants_nothing(
+    node_config: NodeConfig, tmp_path: Path, permission: str
+) -> None:
+    users = Users(users_file(tmp_path, {"username": "*", "perms": [permission]}))
+    assert Client(Api("default", node_config, users)).post("/db/query", "SELECT 1").status == 401

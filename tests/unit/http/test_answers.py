@@ -62,10 +62,30 @@ ANSWERS: list[tuple[str, list[Any], str]] = [
 @pytest.mark.slow
 @pytest.mark.parametrize(("path", "statements", "results"), ANSWERS)
 def test_statements_are_answered_as_rqlite_does(city: Client, path: str, statements: list[Any], results: str) -> None:
-    answer = city.post(f"/db/{path}", *statements)
+    answer = city.post(f"/db/{path}{'&' if '?' in path else '?'}errors=v1", *statements)
     assert answer.body.decode() == f'{{"results":{results}}}'
     assert answer.headers["Content-Type"] == "application/json; charset=utf-8"
     assert answer.headers["Content-Length"] == str(len(answer.body))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("path", "sql", "codes"),
+    [
+        ("execute", "INSERT INTO city VALUES(1, '')", (19, 1555)),
+        ("execute", "INSERT INTO city VALUES(1, '') RETURNING id", (19, 1555)),
+        ("request?transaction", "INSERT INTO city VALUES(1, '')", (19, 1555)),
+        ("execute", "DELETE FROM town", (1, 1)),
+        ("query", "SELECT * FROM town", (1, 1)),
+        ("execute", "ATTACH 'other' AS other", None),
+    ],
+)
+def test_an_error_also_comes_with_sqlites_codes_if_it_is_sqlites(city: Client, path, sql, codes) -> None:
+    (result,) = city.post(f"/db/{path}", sql).results
+    sqlite = {"sqlite": {"code": codes[0], "extended_code": codes[1]}} if codes else {}
+    assert result["error_v2"] == {"message": result["error"], **sqlite}
+    only = city.post(f"/db/{path}{'&' if '?' in path else '?'}errors=V2", sql).results
+    assert only == [{"error_v2": result["error_v2"]}]
 
 
 def test_nothing_of_a_transaction_that_fails_is_kept(city: Client) -> None:
@@ -80,8 +100,9 @@ VALUES = [
     ("timestamp", "'2004-02-14T07:15:00+05:30'", "2004-02-14T07:15:00+05:30"),
     ("timestamp", "1076742900", "2004-02-14T07:15:00Z"),
     ("timestamp", "1076742900120", "2004-02-14T07:15:00.12Z"),
-    ("datetime", "'soon'", "0001-01-01T00:00:00Z"),
-    ("datetime", str(2**62), "0001-01-01T00:00:00Z"),
+    ("datetime", "'soon'", "soon"),
+    ("datetime", str(2**62), 2**62),
+    *(("datetime", str(stored), stored) for stored in (283996800 * 10**3, 1577836800 * 10**6, -(10**12))),
     ("datetime", "x'c3bc'", "w7w="),
     ("datetime", "NULL", None),
     ("boolean", "1", True),

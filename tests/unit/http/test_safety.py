@@ -30,7 +30,7 @@ from django_raftsqlite.http.api import Api
 from django_raftsqlite.http.limits import overdue
 from django_raftsqlite.http.users import Users, UsersFault
 from tests.support import nodes
-from tests.support.http_client import Client, open_api, users_file
+from tests.support.http_client import Client, failure, open_api, users_file
 
 pytestmark = pytest.mark.slow
 
@@ -107,7 +107,7 @@ def test_forty_statements_are_refused_and_change_nothing_for_the_next_client(
         "CREATE TABLE parent(id PRIMARY KEY CHECK (id <> 'bad'))", "CREATE TABLE child(p REFERENCES parent)"
     )
     before = rules(client)
-    assert [list(result) for result in before[1]] == [["error"], ["error"]]
+    assert [list(result) for result in before[1]] == [["error", "error_v2"]] * 2
     for sql in map(str.strip, REFUSED):
         for path in ("execute", "query", "request", "request?transaction", "execute?transaction"):
             (result,) = client.post(f"/db/{path}", sql).results
@@ -273,7 +273,7 @@ def test_wrong_passwords_occupy_few_threads_and_delay_no_known_user(
 def test_a_select_of_few_slow_steps_ends_at_its_time_limit(client: Client) -> None:
     rows = "WITH RECURSIVE n(i) AS (VALUES(1) UNION ALL SELECT i + 1 FROM n WHERE i < 300)"
     select = f"{rows} SELECT sum(length(hex(printf('%.*c', 5000000 + i, 'x')))) FROM n"
-    assert client.post("/db/query?db_timeout=10ms", select).results == [{"error": str(overdue(0.01))}]
+    assert client.post("/db/query?db_timeout=10ms", select).results == [failure(str(overdue(0.01)))]
 
 
 def test_odd_input_is_no_internal_error(client: Client) -> None:
@@ -527,10 +527,10 @@ def test_a_large_request_has_more_time(client: Client, monkeypatch: pytest.Monke
 def test_a_select_without_an_end_is_ended(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MAX_READ_SECONDS", 0.1)
     (result,) = client.post("/db/query", ENDLESS.format("count(*)")).results
-    assert result == {"error": "the statement was interrupted after 0.1 s"}
+    assert result == failure("the statement was interrupted after 0.1 s")
     monkeypatch.undo()
     (result,) = client.post("/db/query?db_timeout=50ms", ENDLESS.format("count(*)")).results
-    assert result == {"error": "the statement was interrupted after 0.05 s"}
+    assert result == failure("the statement was interrupted after 0.05 s")
 
 
 def test_loading_is_off_unless_a_folder_for_backups_is_named(node_config: NodeConfig) -> None:
@@ -558,7 +558,7 @@ def test_a_file_without_migrations_does_not_replace_a_projects_database(client: 
 def test_a_select_within_a_write_has_the_same_time_limit(client: Client, path: str, sql: str) -> None:
     client.execute("CREATE TABLE t(x)")
     answer = client.post(f"/db/{path}db_timeout=100ms", sql.format(ENDLESS.format("count(*)")), "DELETE FROM t")
-    assert answer.results[0] == {"error": "the statement was interrupted after 0.1 s"}
+    assert answer.results[0] == failure("the statement was interrupted after 0.1 s")
     assert client.execute("INSERT INTO t VALUES(1)")[0]["rows_affected"] == 1
 
 

@@ -41,7 +41,10 @@ def test_a_program_needs_no_csrf_token_and_has_transactions_of_its_own(
     monkeypatch.setattr(api, "parse_options", lambda query: within.append(connection.in_atomic_block) or parse(query))
     insert = "INSERT INTO ledger_event(text, created) VALUES('by HTTP', CURRENT_TIMESTAMP)"
     answer = post(site, insert, "INSERT INTO missing VALUES(1)", **EVA)
-    assert [list(result) for result in answer.json()["results"]] == [["last_insert_id", "rows_affected"], ["error"]]
+    assert [list(result) for result in answer.json()["results"]] == [
+        ["last_insert_id", "rows_affected"],
+        ["error", "error_v2"],
+    ]
     assert within == [False]
     select = "/rqlite/db/query?q=SELECT+text+FROM+ledger_event"
     assert site.get(select, headers=EVA).json()["results"][0]["values"] == [["by HTTP"]]

@@ -17,7 +17,7 @@ from django_raftsqlite.core.node.api import NodeConfig
 from django_raftsqlite.core.node.registry import close_node
 from django_raftsqlite.http import answers, limits, workers
 from django_raftsqlite.http.addresses import Advertised, urls_of
-from tests.support.http_client import Client, open_api
+from tests.support.http_client import Client, failure, open_api
 from tests.support.worker_tasks import timers
 
 pytestmark = pytest.mark.slow
@@ -74,7 +74,7 @@ def test_each_statement_has_its_whole_time_even_if_the_one_before_had_the_same(n
 def test_one_long_call_of_a_function_is_ended_and_earlier_results_are_kept(client: Client) -> None:
     search = "SELECT instr(printf('%.*c', 4000000, 'a'), printf('%.*c', 2000000, 'a') || 'b')"
     quick, slow = client.post("/db/query?db_timeout=1s", "SELECT 1", search).results
-    assert quick["values"] == [[1]] and slow == {"error": "the statement was interrupted after 1 s"}
+    assert quick["values"] == [[1]] and slow == failure("the statement was interrupted after 1 s")
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux enforces the limit")
