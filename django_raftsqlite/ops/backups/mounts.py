@@ -13,6 +13,7 @@ import re
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from ...core.common import files
 from ...core.node.api import ArchiveStore, NodeConfig
@@ -21,7 +22,7 @@ from .places import Folder, PlaceError, StoragePlace
 NOTE = "directories-of-backups"
 FSTAB = Path("/etc/fstab")
 UNITS = Path("/etc/systemd/system")
-MOUNTED = Path("/proc/self/mounts")
+MOUNTED = Path("/proc/self/mountinfo")
 
 
 def require_mounted(config: NodeConfig, place: ArchiveStore) -> None:
@@ -66,20 +67,52 @@ def _with_parents(path: Path) -> set[Path]:
 
 def _declared() -> Iterator[tuple[Path, Path]]:
     """Yield each mount point that the machine is set up for, and the file that says so."""
-    yield from ((point, FSTAB) for point in _points_in(FSTAB))
+    yield from ((point, FSTAB) for point in _points_in_fstab())
     for unit in UNITS.glob("*.mount"):
         yield from ((Path(point), unit) for point in re.findall(r"(?m)^Where *= *(.*\S)", _text_of(unit)))
 
 
+class _Mount(NamedTuple):
+    """A line of the kernel's table: the directory ``root`` of a ``device`` appears at ``point``."""
+
+    number: str
+    parent: str
+    device: str
+    root: Path
+    point: Path
+
+
 def _is_mounted(point: Path) -> bool:
-    """Return whether something is mounted there. Only the kernel's table shows a bind mount within one disk."""
-    return os.path.ismount(point) or point in _points_in(MOUNTED)
+    """Return whether something else than the bare directory is there. Only the kernel's table shows a bind mount.
+
+    A directory that is bound onto itself does not count. systemd does that for each of a unit's ReadWritePaths.
+    """
+    if os.path.ismount(point):
+        return True
+    lines = (line.split(" ") for line in _text_of(MOUNTED).split("\n") if line)
+    table = [_Mount(number, parent, device, _path(root), _path(at)) for number, parent, device, root, at, *_ in lines]
+    if (mount := _uppermost(table, point)) is None:
+        return False
+    outer = next(filter(None, (_uppermost(table, each) for each in point.parents)), None)
+    return outer is None or (mount.device, mount.root) != (outer.device, outer.root / point.relative_to(outer.point))
 
 
-def _points_in(table: Path) -> list[Path]:
-    """Return the mount points in a table with the format of fstab, which writes a space as an octal escape."""
-    points = re.findall(r"(?m)^[ \t]*[^#\s]\S*[ \t]+(/\S*)", _text_of(table))
-    return [Path(re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), each)) for each in points]
+def _uppermost(table: list[_Mount], point: Path) -> _Mount | None:
+    """Return the mount at a point that no other one there covers."""
+    stacked = [each for each in table if each.point == point]
+    covered = {each.parent for each in stacked if each.parent != each.number}
+    return next((each for each in reversed(stacked) if each.number not in covered), None)
+
+
+def _points_in_fstab() -> list[Path]:
+    """Return the mount points in fstab, apart from the directories that it binds onto themselves."""
+    lines = re.findall(r"(?m)^[ \t]*([^#\s]\S*)[ \t]+(/\S*)", _text_of(FSTAB))
+    return [_path(point) for source, point in lines if _path(source) != _path(point)]
+
+
+def _path(field: str) -> Path:
+    """Return a path from a table of mounts, which writes a space as an octal escape."""
+    return Path(re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), field))
 
 
 def _text_of(path: Path) -> str:

@@ -602,6 +602,9 @@ def test_a_directory_whose_disk_was_never_mounted_gets_no_backup_and_no_archive(
     (tmp_path / "disk.mount").write_text(f"[Mount]\nWhere={directory.parent}\n" * (source != "fstab"))
     for name, path in {"FSTAB": tmp_path / "fstab", "UNITS": tmp_path, "MOUNTED": tmp_path / "mounts"}.items():
         monkeypatch.setattr(mounts, name, path)
+    point = f"{tmp_path}/other\\040disk"
+    bound_onto_itself = f"1 1 8:1 /@ / rw - btrfs /dev/a rw\n2 1 8:1 /@{point} {point} rw - btrfs /dev/a rw\n"
+    (tmp_path / "mounts").write_text(bound_onto_itself)  # as for a unit's ReadWritePaths
     (tmp_path / "link").symlink_to(directory)
     storage = FileSystemStorage(tmp_path / "link" if through_a_link else directory)
     monkeypatch.setattr("django_raftsqlite.ops.backups.places.storages", {"backups": storage})
@@ -613,10 +616,29 @@ def test_a_directory_whose_disk_was_never_mounted_gets_no_backup_and_no_archive(
         with pytest.raises(CommandError, match=f"Mount it, or remove it from .*{source}"):
             shop.raft("backup", *arguments)
     assert not list(directory.iterdir())
-    (tmp_path / "mounts").write_text(line)
+    (tmp_path / "mounts").write_text(f"{bound_onto_itself}3 2 0:40 / {point} rw - nfs nas:/backups rw\n")
     shop.raft("backup")
     shop.raft("restore", "--to", shop.add("a"), "--yes")
     assert shop.rows() == "a"
+
+
+@pytest.mark.parametrize(
+    ("stacked", "is_mounted"),
+    [
+        ([], False),
+        (["2 1 8:1 /mnt/shelf"], False),
+        (["2 1 8:1 /srv/elsewhere"], True),
+        (["2 1 8:2 /", "3 2 8:2 /"], True),
+        (["2 3 8:1 /mnt/shelf", "3 1 8:2 /"], False),
+    ],
+    ids=["bare", "onto itself", "another directory", "a disk onto itself", "a disk below the bind"],
+)
+def test_a_point_is_mounted_if_it_shows_something_else_than_its_bare_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, stacked: list[str], is_mounted: bool
+) -> None:
+    (tmp_path / "mounts").write_text("1 0 8:1 / / rw\n" + "".join(f"{each} /mnt/shelf rw\n" for each in stacked))
+    monkeypatch.setattr(mounts, "MOUNTED", tmp_path / "mounts")
+    assert mounts._is_mounted(Path("/mnt/shelf")) == is_mounted
 
 
 @pytest.fixture
