@@ -206,6 +206,18 @@ def test_an_asgi_application_that_cannot_be_imported_leaves_the_old_children(
     assert alive(old)
 
 
+@pytest.mark.parametrize(("server", "status"), [("/usr/bin/uwsgi", 0), ("gunicorn", 1)])
+def test_only_uwsgi_is_reloaded_with_an_application_that_imports_its_module(
+    site: Site, server: str, status: int
+) -> None:
+    site.edit("conf.py", "SECRET_KEY", 'WSGI_APPLICATION = "app.application"\nSECRET_KEY')
+    (site.folder / "app.py").write_text("import uwsgi")
+    script = "echo up $UWSGI_HOOK_MASTER_START; exec sleep 600"
+    serve = site.start("raft", "serve", "--", "sh", "-c", script, server, "app:application")
+    assert serve.wait_for("^up") == "up unix_signal:15 gracefully_kill_them_all"
+    assert site.start("raft", "serve", "--reload").wait() == status
+
+
 STREAM = """
 import os, time
 

@@ -83,6 +83,8 @@ class Opening:
     def _run(self) -> None:
         self._cancelled.wait(DELAY_SECONDS)
         with self._mutex:
+            if _only_forks():  # so that its workers begin, however long the application takes to load
+                self._cancelled.set()
             if self._cancelled.is_set():
                 return
             self._opens = True

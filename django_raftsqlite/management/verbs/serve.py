@@ -9,8 +9,8 @@ import re
 import shutil
 import signal
 import sys
-from collections.abc import Mapping, Sequence
-from contextlib import ExitStack, closing, suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import asdict
 from datetime import UTC, datetime
 from functools import partial
@@ -45,6 +45,10 @@ RELOAD_TIMEOUT_SECONDS = 3600.0
 """Seconds. The running process has shorter deadlines of its own."""
 APPLICATION = re.compile(r"([^\W\d][\w.]*):([^\W\d]\w*)(?:\(.*)?|([^\W\d][\w.]*\.[wa]sgi)")
 """How gunicorn, uvicorn, daphne and others name an application: ``shop.asgi:application``, or ``shop.wsgi``."""
+UWSGI_DEFAULTS = {"UWSGI_HOOK_MASTER_START": f"unix_signal:{signal.SIGTERM:d} gracefully_kill_them_all"}
+"""Makes uWSGI finish its requests and end at SIGTERM, at which it would otherwise cut them off and reload."""
+UWSGI_MODULES = frozenset({"uwsgi", "uwsgidecorators"})
+"""The modules that can be imported only within uWSGI."""
 STOPS = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
 STRAY = ("USR2", "ALRM", "VTALRM", "PROF", "IO", "PWR", "STKFLT", "XCPU", "TTIN", "TTOU")
 """Signals that would end or freeze the nodes, like the real-time signals. Not every system has all of them."""
@@ -124,10 +128,24 @@ def _check_new_code(context: Context, running: Mapping[str, str]) -> None:
     if changed := differences(running, fingerprint()):
         raise CommandError(f"changed since the nodes were started: {', '.join(changed)}", returncode=RESTART)
     context.command.check()
+    command = context.options["command"]
     for application in filter(None, (settings.WSGI_APPLICATION, getattr(settings, "ASGI_APPLICATION", None))):
-        import_string(application)
-    _import_applications(context.options["command"])
-    _require_program(context.options["command"], _environment(context.options))
+        with _as_far_as_possible(command):
+            import_string(application)
+    with _as_far_as_possible(command):
+        _import_applications(command)
+    _require_program(command, _environment(context.options))
+
+
+@contextmanager
+def _as_far_as_possible(command: Sequence[str]) -> Iterator[None]:
+    """End the block quietly where the code imports a module that the web server of ``command`` will bring."""
+    try:
+        yield
+    except ModuleNotFoundError as error:
+        runs_uwsgi = any("uwsgi" in Path(word).name for word in " ".join(command).split())
+        if not (runs_uwsgi and error.name in UWSGI_MODULES):
+            raise
 
 
 def _import_applications(command: Sequence[str]) -> None:
@@ -228,7 +246,7 @@ def _report_reload(context: Context, control: ControlFile, outcome: Outcome) -> 
 
 def _environment(options: Mapping[str, Any]) -> dict[str, str]:
     """Return the children's environment, in which they never host and find the programs of this virtualenv."""
-    environment = {"PYTHONUNBUFFERED": "1", **os.environ}
+    environment = {"PYTHONUNBUFFERED": "1", **UWSGI_DEFAULTS, **os.environ}
     environment.pop("NOTIFY_SOCKET", None)
     environment["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.environ.get('PATH', os.defpath)}"
     if options.get("pythonpath"):

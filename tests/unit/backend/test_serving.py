@@ -81,3 +81,18 @@ def test_a_node_that_cannot_be_opened_yet_is_tried_again(monkeypatch: pytest.Mon
     opening = serving.Opening()
     opening.begin()
     assert node.opened.wait(10)
+
+
+def test_uwsgis_master_leaves_the_nodes_to_its_workers_however_late_it_forks(monkeypatch: pytest.MonkeyPatch) -> None:
+    node = Barred()
+    monkeypatch.setattr(serving, "DELAY_SECONDS", 0.01)
+    monkeypatch.setattr(serving, "awaited_nodes", lambda: [node])
+    monkeypatch.setattr(serving, "_only_forks", lambda: True)
+    opening = serving.Opening()
+    opening.begin()
+    opening._thread.join(10)
+    assert not node.tries
+    opening.before_fork()
+    monkeypatch.setattr(serving, "_only_forks", lambda: False)
+    opening.in_child()
+    assert node.opened.wait(10)
