@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+import apsw
+
 from ...common.clock import monotonic
 from ...sqlite.dry_run.touched_rows import LargeWrite
 from ...sqlite.dry_run.views import View
 from ...sqlite.entry import RowLock
 from ...sqlite.lock_modes import SHARED
+from ..errors import rolled_back
 from ..locking.statements import LockingStatement
 from .writing import Writing
 
@@ -42,7 +45,10 @@ class OwnView:
 
     @contextmanager
     def borrowed(self, run: LockingStatement | None = None) -> Iterator[View]:
-        """Lend a view of the newest state, with as much of the write set as a statement needs."""
+        """Lend a view of the newest state, with as much of the write set as a statement needs.
+
+        The loss of row locks can interrupt any of the view's statements. That raises TransactionConflict.
+        """
         try:
             view = self._borrow()
             if self._is_partial and view.content is self._content and not self._needs_no_replay(view, run):
@@ -52,6 +58,10 @@ class OwnView:
             if view.content is not self._content:
                 self._fill(view, run)
             yield view
+        except apsw.InterruptError as error:
+            self._discard()
+            self._writing.locks.check()
+            raise rolled_back("its earlier row locks have expired") from error
         except BaseException as error:
             if not isinstance(error, NeedsSpeculation | LargeWrite):
                 self._discard()

@@ -151,6 +151,7 @@ class LeaseRunner:
             with TimeLimit(view.private.connection, VIEW_STATEMENT_SECONDS):
                 run.run(view.execute)
         except apsw.InterruptError:
+            self._writing.locks.check()
             raise NeedsSpeculation from None
         if isinstance(run.outcome, StatementError):
             if writes and view.in_transaction:

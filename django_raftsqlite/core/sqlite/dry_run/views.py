@@ -117,7 +117,10 @@ class View:
         return self.committed.catalog.keys_of(self._connection, table)
 
     def execute(self, command: Statement | Replay) -> Result:
-        """Run a command. A statement gets an access set. Raises StatementError, LargeWrite and NoView."""
+        """Run a command. A statement gets an access set.
+
+        Raises StatementError, LargeWrite, NoView and apsw.InterruptError.
+        """
         assert self.private.source.in_transaction, "a view must not be used without its snapshot"
         if isinstance(command, Statement) and self._connection.registry.may_register(command.sql):
             raise NoView
@@ -127,7 +130,7 @@ class View:
             judgement = self._judge.check(command.sql)
             run = partial(self._locking.run, command, judgement)
             return with_new_ids(self._connection, self._keys_of, judgement, run)
-        except LargeWrite:
+        except (LargeWrite, apsw.InterruptError):
             raise
         except Exception as error:
             converted = convert_error(error)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import threading
 from contextlib import closing, nullcontext, suppress
 from unittest import mock
@@ -23,10 +24,12 @@ from django_raftsqlite.core.exceptions import (
 )
 from django_raftsqlite.core.node.api import Ended
 from django_raftsqlite.core.node.attach import wire
+from django_raftsqlite.core.node.messages.locks import LockAnswer, Reply
 from django_raftsqlite.core.node.rows import renewals
 from django_raftsqlite.core.node.rows.lock_table import LockTable
 from django_raftsqlite.core.sqlite import lock_modes
 from django_raftsqlite.core.sqlite.dry_run import reread_rows, touched_rows
+from django_raftsqlite.core.sqlite.dry_run.views import ViewPool
 from django_raftsqlite.core.sqlite.file.copying import Layout
 from django_raftsqlite.core.sqlite.replay.restoring import prepare
 from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
@@ -774,3 +777,36 @@ def test_a_waiter_for_a_freed_unique_value_does_not_queue_behind_a_waiter_for_th
     waiter = site.start(site.begin().execute, """INSERT INTO "Übung" (code, mail, live) VALUES ('new', 'ANN', 1)""")
     freeing.commit()
     assert (writer.result().rowcount, waiter.result().rowcount) == (1, 1)
+
+
+@pytest.mark.parametrize("is_lost", [True, False], ids=["its locks", "locks that it has given up"])
+@pytest.mark.parametrize("sql", [f"SELECT n FROM item WHERE id = 2 {FOR_UPDATE}", "INSERT INTO item (n) VALUES (1)"])
+def test_wherever_the_loss_of_locks_interrupts_a_view_the_transaction_can_be_retried(site, monkeypatch, sql, is_lost):
+    """The thread that renews the locks learns of their loss at any moment, as after the process was stopped."""
+    borrow = ViewPool.borrow
+    for step in itertools.count():
+        monkeypatch.setattr(ViewPool, "borrow", borrow)
+        db, started, views = site.begin(FIRST), itertools.count(), []
+        locks = db.transaction._locks
+
+        def lose_at_step(_event, step=step, started=started, locks=locks, views=views):
+            if next(started) == step:
+                locks.lost = LockAnswer(Reply.LOST, text="its locks have expired") if is_lost else None
+                views[-1].interrupt()
+
+        def traced(*arguments, lose_at_step=lose_at_step, views=views):
+            view = borrow(*arguments)
+            views.append(view.private.connection)
+            views[-1].trace_v2(apsw.SQLITE_TRACE_STMT, lose_at_step, id="test")
+            return view
+
+        monkeypatch.setattr(ViewPool, "borrow", traced)
+        with suppress(TransactionConflict):
+            db.execute(sql).fetchall()
+        for view in views:
+            with suppress(apsw.ConnectionClosedError):
+                view.trace_v2(0, None, id="test")
+        db.close()
+        if next(started) <= step:
+            break
+    assert step or not views
