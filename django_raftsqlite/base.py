@@ -44,6 +44,7 @@ from .core.driver.types import text_converter
 from .core.node.api import NodeConfig
 from .core.node.registry import open_node
 from .core.sqlite import forking
+from .core.sqlite.supported import require_supported_apsw
 from .core.sqlite.text import statements
 from .errors import CommitOutcomeUnknown, ErrorWrapper, HostLost, Unavailable
 from .ops import migration_lock
@@ -55,6 +56,11 @@ from .ops.validation import DatabaseValidation, register_checks
 __all__ = ["CursorWrapper", "Database", "DatabaseWrapper"]
 
 Database = dbapi
+
+try:
+    require_supported_apsw()
+except dbapi.NotSupportedError as _error:
+    raise ImproperlyConfigured(str(_error)) from None
 
 migration_lock.install()  # here, since a project may lack the app
 register_checks()

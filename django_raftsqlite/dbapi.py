@@ -46,6 +46,7 @@ from .core.exceptions import (
     Warning,
 )
 from .core.node.api import Node, NodeConfig
+from .core.sqlite.supported import require_supported_apsw
 
 apilevel = "2.0"
 threadsafety = 2  # Threads may share the module and connections, but not cursors.
@@ -80,6 +81,7 @@ def connect(
     ``transaction_mode``, ``isolation_level``, ``committed`` and ``slow_statement``. Without ``reads``, every read is
     current. Raise OperationalError if the node cannot be opened.
     """
+    require_supported_apsw()
     if not isinstance(config, NodeConfig):
         config = NodeConfig(name=Path(config), address="localhost", peers=("localhost",))
     opened = node

@@ -271,7 +271,7 @@ def test_a_way_round_the_gateway_is_found(
 
 ORDER = {
     "sqlite": [
-        "entry errors forking free_space lock_modes matcher rules service_tables tables text",
+        "entry errors forking free_space lock_modes matcher rules service_tables supported tables text",
         "determinism",
         "sql",
         "file",

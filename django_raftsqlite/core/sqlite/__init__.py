@@ -12,6 +12,7 @@ The parts are listed in import order. Each part may import only from parts with 
    - ``matcher`` is the helper process that runs slow regular expression searches.
    - ``rules`` says how the log entries of each protocol version are applied.
    - ``service_tables`` has all that the core knows about the tables of the services.
+   - ``supported`` has the releases of APSW that may be used, and their opcodes.
    - ``tables`` reads and writes the internal tables in the database file.
    - ``text`` tokenizes SQL and splits scripts into statements.
 

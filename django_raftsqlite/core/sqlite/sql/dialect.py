@@ -18,6 +18,7 @@ from ...common.unhooked import UnhookedConnection
 from .. import forking
 from ..determinism.connections import SQLiteConnection
 from ..determinism.functions import COUNTING
+from ..supported import OPCODES, install_advice
 from ..tables import PREFIX
 from ..text import DML, first_word, folded, quoted
 from . import pragmas
@@ -80,6 +81,8 @@ class Dialect:
             return OWN_TABLES
         if actions.verb == "ALTER":  # whose program is SQLite's own
             return ""
+        if why := _of_opcodes(program):
+            return why
         for routine in program:
             own_calls = counters_called(sql) if routine is program[0] else frozenset()
             if why := _of_calls(routine, own_calls) or self._of_pages(routine, is_dml=actions.verb in DML):
@@ -152,11 +155,20 @@ class Dialect:
         has_locales = False
         for sql in (each for each in started if first_word(each) == "SELECT"):
             (routine,) = program = program_of(self._connection, sql)
-            why = _of_calls(routine, frozenset()) or self._of_pages(routine, is_dml=False)
+            why = _of_opcodes(program) or _of_calls(routine, frozenset()) or self._of_pages(routine, is_dml=False)
             if why := why or self._of_reads(program, actions_of(self._connection, sql)):
                 return ContentVerdict(why)
             has_locales |= "fts5_locale" in routine.functions
         return ContentVerdict(has_locales=has_locales)
+
+
+def _of_opcodes(program: list[Routine]) -> str:
+    if unknown := {each.opcode for routine in program for each in routine.code} - OPCODES:
+        return (
+            f"This write is refused, since SQLite {apsw.sqlite_lib_version()} runs it with the unknown opcode"
+            f" {min(unknown)}. {install_advice()} Take its wheel, which brings its own SQLite."
+        )
+    return ""
 
 
 def _of_calls(routine: Routine, own_calls: frozenset[str]) -> str:

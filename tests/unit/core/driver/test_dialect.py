@@ -7,7 +7,7 @@ import pytest
 
 from django_raftsqlite import dbapi
 from django_raftsqlite.core.exceptions import NotSupportedError
-from django_raftsqlite.core.sqlite.sql import judgement
+from django_raftsqlite.core.sqlite.sql import dialect, judgement
 from django_raftsqlite.core.sqlite.sql.classify import FOR_UPDATE
 from django_raftsqlite.core.sqlite.sql.direct_writes import KnownSchema
 from django_raftsqlite.core.sqlite.sql.table_keys import read_table_keys
@@ -360,3 +360,15 @@ def test_a_transaction_does_not_commit_after_it_has_returned_a_columns_former_na
     node.foreign("ALTER TABLE t RENAME old TO new")
     with pytest.raises(dbapi.TransactionConflict):
         connection.commit()
+
+
+@pytest.mark.parametrize(("schema", "opcode"), [(TABLE, "IdxInsert"), (trigger("SELECT new.x | 1"), "BitOr")])
+@pytest.mark.parametrize("begin", ["", "BEGIN"])
+def test_a_write_with_an_unknown_opcode_is_refused(site, monkeypatch, schema, opcode, begin):
+    site.plain.executescript(schema)
+    monkeypatch.setattr(dialect, "OPCODES", dialect.OPCODES - {opcode})
+    db = site.connect()
+    with pytest.raises(NotSupportedError, match=f"unknown opcode {opcode}"):
+        db.executescript(f"{begin}; INSERT INTO t VALUES (1)")
+    db.commit()
+    assert site.rows("SELECT x FROM t") == []
