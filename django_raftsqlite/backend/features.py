@@ -11,7 +11,7 @@ from django.utils.functional import cached_property
 
 __all__ = ["DatabaseFeatures"]
 
-_AVOIDED_LOSS = "The test expects a loss that is avoided here: of microseconds, or of a text that is no number"
+_AVOIDED_LOSS = "The test expects a loss of microseconds, which is avoided here"
 
 
 class DatabaseFeatures(SQLiteDatabaseFeatures):
@@ -51,8 +51,6 @@ class DatabaseFeatures(SQLiteDatabaseFeatures):
         skips |= {
             _AVOIDED_LOSS: {
                 "db_functions.comparison.test_cast.CastTests.test_cast_from_db_datetime_to_time",
-                "expressions.tests.IterableLookupInnerExpressionsTests."
-                "test_expressions_not_introduce_sql_injection_via_untrusted_string_inclusion",
             },
             "The test looks for GROUP BY 1, but a computed decimal is selected and grouped in two forms": {
                 "aggregation_regress.tests.AggregationTests.test_annotation_with_value",

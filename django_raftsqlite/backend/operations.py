@@ -11,7 +11,6 @@ from typing import Any
 
 from django.conf import settings
 from django.db.backends.sqlite3.operations import DatabaseOperations as SQLiteDatabaseOperations
-from django.db.models.constants import OnConflict
 from django.db.models.expressions import Col
 from django.utils.functional import cached_property
 from django.utils.timezone import get_current_timezone
@@ -51,14 +50,6 @@ class DatabaseOperations(SQLiteDatabaseOperations):
         super().__init__(connection)
         extend_to_libraries()
 
-    def insert_statement(self, on_conflict: Any = None) -> str:  # noqa: ARG002 - Django's signature
-        return "INSERT INTO"  # OR IGNORE would also drop the rows that break NOT NULL or CHECK
-
-    def on_conflict_suffix_sql(self, fields: Any, on_conflict: Any, update_fields: Any, unique_fields: Any) -> str:
-        if on_conflict == OnConflict.IGNORE:
-            return "ON CONFLICT DO NOTHING"
-        return super().on_conflict_suffix_sql(fields, on_conflict, update_fields, unique_fields)
-
     def for_update_sql(
         self, nowait: bool = False, skip_locked: bool = False, of: Sequence[Any] = (), no_key: bool = False
     ) -> str:
@@ -87,7 +78,7 @@ class DatabaseOperations(SQLiteDatabaseOperations):
         """Return Django's converter, except that an integer keeps all its digits, and not only 15."""
         djangos = super().get_decimalfield_converter(expression)
         field: Any = expression.output_field
-        places = field.decimal_places if isinstance(expression, Col) else 0
+        places = (field.decimal_places or 0) if isinstance(expression, Col) else 0
 
         def converter(value: Any, expression: Any, connection: Any) -> Any:
             if type(value) is int:

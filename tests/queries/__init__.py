@@ -6,6 +6,7 @@
 - ``cells.py``: a query for each cell of the table of types and operations, from which ``features/table.py`` draws.
 - ``journeys/``: random values that pass ``raft copy`` and ``raft compatibility``.
 - ``raw_statements.py``: random raw SQL, on the tables of ``deals.py``.
+- ``beside_sqlite.py``: the same queries in the SQLite setup, beside Django's own backend.
 - ``databases.py``: the two databases, and ``Databases.same()`` for tests that are written by hand.
 - ``cases.py``: runs one seed on both databases, and shrinks a failure.
 - ``differences.py``: recognizes the differences that the manual lists.

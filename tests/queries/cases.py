@@ -72,6 +72,8 @@ def load_dataset(connection: Any, tables: list[Table], dataset: int) -> None:
 class Runner:
     """Runs the cases of some families, or of all."""
 
+    reference = "PostgreSQL"
+
     def __init__(self, databases: Databases, families: Collection[str] = ()) -> None:
         self.databases = databases
         self.grammar = Grammar(families)
@@ -194,7 +196,7 @@ class Runner:
             [
                 code,
                 f"  rows:       {'; '.join(lines)}",
-                f"  PostgreSQL: {expected}",
+                f"  {self.reference + ':':11} {expected}",
                 f"  here:       {seen}",
                 f"  SQL:        {sql}",
             ]

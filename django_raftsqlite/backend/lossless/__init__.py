@@ -1,11 +1,12 @@
-"""The SQL of the SQLite setup: Django's, except where SQLite would silently lose a value or compute a wrong one.
+"""The SQL of the SQLite setup: Django's, except that decimals are exact, and that times and JSON keep their values.
 
-There, a query borrows the translation of the PostgreSQL setup. Mere differences of dialect stay, such as the place of
-NULL in an order. A schema always gets Django's SQL, so that plain SQLite can still use the file.
+For those, a query borrows translations of the PostgreSQL setup, but none of its refusals. A schema always gets
+Django's SQL, so that plain SQLite can still use the file.
 
 - ``compiler`` has the alias's compilers, which leave ordinary nodes to Django at once.
-- ``types`` says which expressions are decimals, and that all integers have 64 bits.
-- ``expressions`` is the table of the nodes that get other SQL, and ``json`` has those on the keys of JSON.
+- ``types`` says which expressions are decimals. ``dialect`` hands such rules to the borrowed translations.
+- ``expressions`` is the table of the nodes that get other SQL. ``decimals``, ``times`` and ``json`` write it.
+- ``marked`` keeps the type of a JSON key on its way through subqueries and unions.
 - ``assignment`` checks values on their way into a column.
 - ``stored`` compares a stored decimal as the value that is read from it.
 - ``columns`` converts the values of a field that a migration alters.

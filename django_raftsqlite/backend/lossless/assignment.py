@@ -2,36 +2,30 @@
 
 from __future__ import annotations
 
+import math
+from contextlib import suppress
 from decimal import Decimal
 from typing import Any, Final
 
-from django.db import DataError, models
-from django.db.models.expressions import Col, DatabaseDefault
+from django.db import DataError, NotSupportedError, models
+from django.db.models.expressions import DatabaseDefault
 
 from ..postgresql import assignment
-from ..postgresql.expressions import casts, decimals, types
-from ..postgresql.expressions.rewriting import repeating
+from ..postgresql.expressions import casts, types
 from ..postgresql.expressions.sql import Rewritten, fill, ordinary
 from ..postgresql.expressions.types import Type, type_of
 from ..postgresql.expressions.wide_decimals import as_written
 from ..postgresql.translations import Sql
-from . import json
+from . import decimals, json, times
 from .types import computes_decimal, has_own_column
 
-_CONVERTED: Final = frozenset(("integer", "float", "boolean", "uuid", "date", "datetime", "time", "duration"))
-_COUNTS: Final = frozenset(("integer", "duration"))
-
-
-def check_constant(value: Any) -> None:
-    """Raise DataError for a text or a float that SQLite would take for another one."""
-    if isinstance(value, str):
-        if "\0" in value:
-            raise DataError(
-                "A text cannot contain NUL (0x00) characters, because SQLite's functions and lookups end there. "
-                "Remove them, or use a BinaryField."
-            )
-    elif isinstance(value, float):
-        assignment.refuse_nan(value)
+_FROM_TEXT: Final = {
+    # The column would make a float of a longer integer.
+    "integer": "iif(abs({0} + 0.0) > 9e18 AND substr({0}, 2) NOT GLOB '*[^0-9]*', pg1_integer({0}, 64), {0})",
+    # Lookups would not find a UUID with hyphens.
+    "uuid": "iif({0} GLOB '????????-????-????-????-????????????', lower(replace({0}, '-', '')), {0})",
+}
+"""For some kinds of columns, the template for a text that is stored in one."""
 
 
 def assigned(field: Any, value: Any, connection: Any) -> Any:
@@ -43,11 +37,14 @@ def assigned(field: Any, value: Any, connection: Any) -> Any:
         return assignment.assigned(field, value, connection) if is_number else value
     if hasattr(value, "as_sql"):
         return _assigned_expression(field, value)
-    try:
-        check_constant(value)
-    except DataError as error:
-        raise DataError(f"{error} (in {field})") from None
+    if isinstance(value, float):
+        _refuse_nan(field, value)
     return value
+
+
+def _refuse_nan(field: Any, value: float) -> None:
+    if math.isnan(value):
+        raise DataError(f"The float NaN cannot be stored in {field}, because SQLite would store NULL. Save None.")
 
 
 def _assigned_expression(field: Any, node: Any) -> Any:
@@ -58,11 +55,13 @@ def _assigned_expression(field: Any, node: Any) -> Any:
         return types.with_branches(node, lambda each: _assigned_expression(field, each))
     if type(node) is models.Value and node.value is None:
         return node
+    if type(node) is models.Value and isinstance(node.value, float):
+        _refuse_nan(field, node.value)
     if type(node) is models.Value and getattr(node, "output_field", None) is field:
         return _fitted_constant(node, field) if isinstance(column, models.DecimalField) else node
     if has_own_column(column):
         return node
-    return Rewritten(node, lambda each, compiler: _converted(_only_row(each), compiler, column), column)
+    return Rewritten(node, lambda each, compiler: _converted(each, compiler, column), column)
 
 
 def assigned_constant(field: Any, value: Any, connection: Any) -> Any:
@@ -85,55 +84,33 @@ def _fitted_constant(node: Any, field: Any) -> Any:
     )
 
 
-def _only_row(node: Any) -> Any:
-    """Return a node that fails if it is a subquery with several rows in no order. SQLite would store any of them."""
-    query = node.query if type(node) is models.Subquery else node
-    if not isinstance(query, models.sql.Query) or query.order_by or query.get_meta().ordering:
-        return node
-    query.is_one_value = True  # type: ignore[attr-defined]
-    return node
-
-
 def _converted(node: Any, compiler: Any, column: Any) -> Sql:
     """Return the SQL of a node in the form that a column holds."""
     target = types.type_of_field(column)
     if target.kind == "numeric":
         return assignment.as_decimal(json.as_scalar(node), compiler, column)
-    if target.kind in _CONVERTED:
+    if target.kind == "json":
+        is_key = json.is_key(node) and type_of(node) == target
+        return json.as_json(node, compiler) if is_key else ordinary(node, compiler)
+    if target == types.TEXT:
+        return (decimals.as_text if computes_decimal(node) else ordinary)(node, compiler)
+    if target.kind in {*_FROM_TEXT, *times.KINDS, "float", "boolean"}:
         return _as_scalar(json.as_scalar(node), compiler, target)
-    if target.kind == "json" and json.is_key(node) and type_of(node) == target:
-        return json.as_json(node, compiler)
-    if target == types.TEXT and computes_decimal(node):
-        return decimals.exact_text(node, compiler)
     return ordinary(node, compiler)
 
 
 def _as_scalar(node: Any, compiler: Any, target: Type) -> Sql:
-    found = type_of(node)
-    if target.kind == "integer" and found.kind in {"text", "unknown"}:
-        return text_as_integer(node, compiler)
-    if target.kind in _COUNTS and found.kind != "text":
-        return as_count(node, compiler, found)
-    if found.kind in {target.kind, "other", "json"}:
-        return ordinary(node, compiler)
-    if target.kind in {"float", "boolean"} and found.kind in {*types.NUMBERS, "boolean", "duration"}:
-        return fill("({0} <> 0)" if target.kind == "boolean" else "{0}", ordinary(node, compiler))
-    return casts.convert(node, compiler, types.BIGINT if target.bits else target)
-
-
-def text_as_integer(node: Any, compiler: Any, fraction: str = "{0}") -> Sql:
-    """Return a text such as "5.0" as an integer. It is rounded, unless the template ``fraction`` removes that."""
-    sql = ordinary(node, compiler)
-    number = fraction.format("pg1_parse('numeric', {0})")
-    slow = f"pg1_integer({number}, 64)"
-    fast = "CAST({0} AS INTEGER)"
-    return repeating(f"iif({fast} || '' <> {{0}}, {slow}, {fast})", [node], sql) or fill(slow, sql)
-
-
-def as_count(node: Any, compiler: Any, found: Type) -> Sql:
-    """Return a node as an integer, which may count microseconds."""
-    if found.kind == "integer" or (found.kind == "duration" and type(node) in {Col, models.Value}):
-        return ordinary(node, compiler)
-    if found.kind in {"duration", "json"}:
-        return fill("pg1_integer({0}, 64)", ordinary(node, compiler))
-    return casts.convert(node, compiler, types.BIGINT)
+    """Convert only the values for which the field would read another one."""
+    kind = type_of(node).kind
+    is_text = kind in {"text", "unknown"}
+    if is_text and target.kind in _FROM_TEXT:
+        sql = ordinary(node, compiler)
+        return decimals.with_repeated(_FROM_TEXT[target.kind], node, sql) or sql
+    if kind in types.NUMBERS and target.kind == "boolean":
+        return fill("({0} <> 0)", ordinary(node, compiler))
+    if kind in {*types.NUMBERS, "duration"} and target.kind == "duration":
+        return times.as_microseconds(node, compiler)
+    if (is_text and target.kind == "boolean") or ((is_text or kind in times.KINDS) and target.kind in times.KINDS):
+        with suppress(NotSupportedError):  # no conversion is known, so the value stays as it is
+            return casts.convert(node, compiler, target)
+    return ordinary(node, compiler)

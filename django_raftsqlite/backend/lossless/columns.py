@@ -11,12 +11,14 @@ from ..postgresql import columns
 from ..postgresql.expressions.dialects import in_dialect
 from ..postgresql.expressions.types import NUMBERS, type_of_field
 from .assignment import assigned
-from .types import SQLITE, has_own_column
+from .dialect import SQLITE
+from .types import has_own_column
 
 _TIMES: Final = ("date", "datetime", "time")
 _SOURCES: Final = {
-    **dict.fromkeys((*NUMBERS, "boolean"), (*NUMBERS, "boolean", "text")),
-    **dict.fromkeys(_TIMES, (*_TIMES, *NUMBERS, "text")),
+    **dict.fromkeys(("numeric", "boolean"), (*NUMBERS, "boolean", "text")),
+    **dict.fromkeys(_TIMES, (*_TIMES, "text")),
+    "integer": ("text",),
     "duration": ("float", "numeric"),
     "uuid": ("text",),
 }

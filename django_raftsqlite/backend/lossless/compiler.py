@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from functools import partial
 from typing import Any, Final
 
-from django.db import OperationalError, models
+from django.db import models
 from django.db.models import functions
-from django.db.models.constants import OnConflict
 from django.db.models.expressions import Col, DatabaseDefault, Ref
 from django.db.models.sql import InsertQuery
 from django.db.models.sql import compiler as django_compiler
@@ -19,14 +17,14 @@ from ..postgresql.converters import read_computed
 from ..postgresql.expressions import decimals, types
 from ..postgresql.expressions.dialects import dialect, in_dialect
 from ..postgresql.expressions.memo import memo, with_memo
+from ..postgresql.expressions.sql import Rewritten, replaced
 from ..postgresql.expressions.wide_decimals import as_written
 from ..postgresql.shared_compilers import AggregatingExactly, KnowingForms, SelectingExactly, Updating
-from . import json, stored
+from . import json, marked, stored
 from .assignment import assigned
+from .dialect import SQLITE
 from .expressions import translation, translations_of
-from .types import SQLITE
 
-_NO_UPSERT: Final = re.compile("UPSERT not implemented for virtual table|cannot UPSERT a view")
 _ORDINARY_CONSTANTS: Final = frozenset((int, bool, type(None)))
 _SIMPLE_AGGREGATES: Final = frozenset((models.Sum, models.Avg))
 _NEVER_DECIMAL: Final = frozenset((models.Count, models.Exists, functions.Lower, functions.Upper, functions.Length))
@@ -35,8 +33,7 @@ _NEVER_DECIMAL: Final = frozenset((models.Count, models.Exists, functions.Lower,
 def _is_ordinary(node: Any) -> bool:
     """Return whether a node is of the most frequent kinds, in which SQLite loses nothing."""
     if isinstance(node, models.Lookup):
-        is_constant = not hasattr(node.rhs, "as_sql") and not (type(node.rhs) is str and "\0" in node.rhs)
-        return is_constant and _is_simple_column(node.lhs)
+        return not hasattr(node.rhs, "as_sql") and _is_simple_column(node.lhs)
     if type(node) is models.OrderBy:
         source = getattr(node.expression, "source", node.expression)
         return type(source) in {Col, models.Count}
@@ -72,12 +69,13 @@ class Translating(KnowingForms, plain_compiler.WithinLimits):
     writes_schema = False
 
     def compile(self, node: Any) -> Any:
-        if type(node) is Col or not translations_of(node.__class__) or _is_ordinary(node) or not self._translates():
+        is_djangos = not stored.is_generated(node) if type(node) is Col else not translations_of(node.__class__)
+        if is_djangos or _is_ordinary(node) or not self._translates():
             return super().compile(node)
         if memo.get() is None or dialect.get() is not SQLITE:
             with self.connection.wrap_database_errors:
                 return in_dialect(SQLITE, with_memo, Translating.compile, self, node)
-        found = translation(node, self)
+        found = stored.as_read(node, self) if type(node) is Col else translation(node, self)
         return super().compile(node) if found is None else (found[0], plain_compiler.Parameters(found[1]))
 
     def _translates(self) -> bool:
@@ -107,6 +105,8 @@ class Translating(KnowingForms, plain_compiler.WithinLimits):
             return partial(read_computed, places)
         if kind == "numeric" and places is not None:
             return partial(_read_stored, places)
+        if marked.is_json(node):
+            return marked.read
         if kind in types.MOMENTS[1:] and types.type_of_field(node.output_field).kind == "date":
             return self._read_day
         return None
@@ -128,6 +128,8 @@ class SQLCompiler(SelectingExactly, Translating, plain_compiler.SQLCompiler):
 
     def execute_sql(self, *args: Any, **kwargs: Any) -> Any:
         self.gives_result = True
+        if self.query.select or self.query.annotations or self.query.combinator:
+            self.query = _with_typed_keys(self.query)
         return super().execute_sql(*args, **kwargs)
 
     def as_sql(self, *args: Any, **kwargs: Any) -> Any:
@@ -143,12 +145,38 @@ class SQLCompiler(SelectingExactly, Translating, plain_compiler.SQLCompiler):
 
     def get_select(self, with_col_aliases: bool = False) -> Any:
         select, *others = super().get_select(with_col_aliases)
-        if self.gives_result and not self.query.combinator and (self.query.select or self.query.annotations):
-            select = [
-                (node, json.for_result(node, self) if json.is_key(node) else sql, alias)
-                for node, sql, alias in select
-            ]
+        if self.gives_result and not self.query.combinator:
+            select = [(node, self._for_result(node) or sql, alias) for node, sql, alias in select]
         return select, *others
+
+    def _for_result(self, node: Any) -> Any:
+        """Return other SQL for a column that only its converter reads, or None."""
+        if type(node) is Col:
+            return stored.unrounded(node, self) if stored.is_generated(node) and self._lists_rows() else None
+        return json.for_result(node, self) if json.is_key(node) else None
+
+    def _lists_rows(self) -> bool:
+        """Return whether the query merges no rows, and is not put into another query."""
+        query = self.query
+        is_merging = query.distinct or query.combinator or query.group_by is not None
+        return self.gives_result and not (is_merging or query.where.contains_over_clause)
+
+    def _order_by_pairs(self) -> Any:
+        """Let an index sort by a generated decimal, if no further term decides between equal ones."""
+        pairs = list(super()._order_by_pairs())
+        column = pairs[-1][0].expression if pairs else None
+        if stored.is_generated(column) and self._lists_rows():
+            pairs[-1] = replaced(pairs[-1][0], expression=Rewritten(column, stored.unrounded)), False
+        return pairs
+
+
+def _with_typed_keys(query: Any) -> Any:
+    """Return a query whose selected keys of JSON keep their types. A key that is selected directly needs no mark."""
+    columns = [each for each in (*query.select, *query.annotation_select.values()) if type(each) is not Col]
+    is_direct = all(map(json.is_key, filter(marked.is_json, columns))) and not query.combinator
+    if is_direct and not (columns and query.where.contains_over_clause):
+        return query
+    return marked.with_marked_columns(query)
 
 
 class SQLAggregateCompiler(AggregatingExactly, Translating, django_compiler.SQLAggregateCompiler):
@@ -160,18 +188,6 @@ class SQLAggregateCompiler(AggregatingExactly, Translating, django_compiler.SQLA
 
 class SQLInsertCompiler(Translating, plain_compiler.InsertingPlainRows):
     """The compiler of INSERT."""
-
-    _lacks_upsert = False
-    """Whether the table is virtual or a view. SQLite ignores the conflicts of those only by `OR IGNORE`."""
-
-    def execute_sql(self, returning_fields: Any = None) -> Any:  # type: ignore[override]
-        try:
-            return super().execute_sql(returning_fields)
-        except OperationalError as error:
-            if self.query.on_conflict != OnConflict.IGNORE or not _NO_UPSERT.search(str(error)):
-                raise
-        self._lacks_upsert = True
-        return super().execute_sql(returning_fields)
 
     def pre_save_val(self, field: Any, obj: Any) -> Any:
         """Spell out a default that the schema's own SQL may store wrongly. Django 6 would leave it to the schema."""
@@ -185,17 +201,12 @@ class SQLInsertCompiler(Translating, plain_compiler.InsertingPlainRows):
         return assigned(field, super().prepare_value(field, given), self.connection)
 
     def as_sql(self) -> Any:  # type: ignore[override]
-        statements = self._checked(super().as_sql)
-        return [(_or_ignore(sql), params) for sql, params in statements] if self._lacks_upsert else statements
+        return self._checked(super().as_sql)
 
 
 def _has_plain_default(field: Any) -> bool:
     """Return whether a field's ``db_default`` is a constant that needs no rounding."""
     return type(field) in types.SIMPLE_FIELDS and not hasattr(field.db_default, "resolve_expression")
-
-
-def _or_ignore(sql: str) -> str:
-    return sql.replace("INSERT", "INSERT OR IGNORE", 1).removesuffix(" ON CONFLICT DO NOTHING")
 
 
 class SQLUpdateCompiler(Updating, Translating, django_compiler.SQLUpdateCompiler):

@@ -17,7 +17,7 @@ from ..postgresql.expressions.dialects import in_dialect
 from ..postgresql.expressions.rewriting import walk
 from ..postgresql.expressions.types import type_of
 from ..postgresql.expressions.wide_decimals import is_wide
-from .types import SQLITE
+from .dialect import SQLITE
 
 
 class Fault(NamedTuple):

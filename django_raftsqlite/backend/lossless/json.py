@@ -19,7 +19,7 @@ def is_key(node: Any) -> bool:
     return type(node) in {KeyTransform, KeyTextTransform}
 
 
-def _located(key: Any, compiler: Any) -> tuple[Sql, Sql]:
+def located(key: Any, compiler: Any) -> tuple[Sql, Sql]:
     """Return the document and the path of a key."""
     sql, params, _ = key.preprocess_lhs(compiler, compiler.connection)
     return (sql, params), ("%s", [by_django(key, compiler)[1][-1]])
@@ -27,13 +27,13 @@ def _located(key: Any, compiler: Any) -> tuple[Sql, Sql]:
 
 def as_json(key: Any, compiler: Any) -> Sql:
     """Return the value of a key as the text of JSON."""
-    return fill("({0} -> {1})", *_located(key, compiler))
+    return fill("({0} -> {1})", *located(key, compiler))
 
 
 def as_text(key: Any, compiler: Any) -> Sql:
     """Return the value of a key as a text without quotes, or NULL for JSON's null."""
     template = "CASE json_type({0}, {1}) WHEN 'text' THEN {0} ->> {1} WHEN 'null' THEN NULL ELSE {0} -> {1} END"
-    return fill(template, *_located(key, compiler))
+    return fill(template, *located(key, compiler))
 
 
 def for_result(key: Any, compiler: Any) -> Sql:
@@ -41,7 +41,7 @@ def for_result(key: Any, compiler: Any) -> Sql:
     if isinstance(key.output_field, models.JSONField):
         return as_json(key, compiler)
     template = "iif(json_type({0}, {1}) = 'integer' AND typeof({0} ->> {1}) = 'real', {0} -> {1}, {2})"
-    return fill(template, *_located(key, compiler), ordinary(key, compiler))
+    return fill(template, *located(key, compiler), ordinary(key, compiler))
 
 
 def _further_test(value: Any) -> str | None:
@@ -57,23 +57,41 @@ def _further_test(value: Any) -> str | None:
     return None
 
 
-def _is_on_key(lookup: Any) -> bool:
-    return type(lookup.lhs) is KeyTransform and lookup.rhs_is_direct_value()
+def _constant(operand: Any) -> Any:
+    """Return the value of a constant of JSON, such as Django 6.1's JSONNull(). Return any other operand as it is."""
+    is_constant = isinstance(operand, models.Value) and isinstance(operand.output_field, models.JSONField)
+    return operand.value if is_constant else operand
 
 
 def equality(node: Any, compiler: Any) -> Sql | None:
     """Return the SQL of `exact` on a key."""
-    if not _is_on_key(node) or (test := _further_test(node.rhs)) is None:
+    if type(node.lhs) is not KeyTransform or (test := _further_test(_constant(node.rhs))) is None:
         return None
-    return fill("({0} AND {1})", by_django(node, compiler), fill(test, *_located(node.lhs, compiler)))
+    return fill("({0} AND {1})", by_django(node, compiler), fill(test, *located(node.lhs, compiler)))
+
+
+def equality_without_case(node: Any, compiler: Any) -> Sql | None:
+    """Return the SQL of `iexact=None` on a key, which Django 6.1 takes for `exact`."""
+    if node.rhs is not None:
+        return None
+    return equality(KeyTransformExact(KeyTransform(node.lhs.key_name, node.lhs.lhs), None), compiler)
 
 
 def membership(node: Any, compiler: Any) -> Sql | None:
     """Return the SQL of `in` on a key."""
-    values = [each for each in node.rhs if each is not None] if _is_on_key(node) else []
-    if len(values) > _MOST_VALUES or not any(map(_further_test, values)):
+    listed = node.rhs if node.rhs_is_direct_value() else getattr(node.rhs, "source_expressions", ())
+    values = [each for each in listed if each is not None] if type(node.lhs) is KeyTransform else []
+    constants = list(map(_constant, values))
+    if any(hasattr(each, "as_sql") for each in constants) or not any(map(_further_test, constants)):
         return None
-    return fill("({0})", joined(" OR ", [compiler.compile(KeyTransformExact(node.lhs, each)) for each in values]))
+    if len(values) > _MOST_VALUES:
+        return None
+    return fill("({0})", joined(" OR ", [compiler.compile(KeyTransformExact(node.lhs, each)) for each in constants]))
+
+
+def as_number(key: Any, compiler: Any) -> Sql:
+    """Return the value of a key for a cast to a number or a boolean, in which `true` is 1."""
+    return fill("({0} ->> {1})", *located(key, compiler))
 
 
 def as_scalar(node: Any) -> Any:

@@ -65,6 +65,8 @@ def order(node: Any, compiler: Any) -> Sql | None:
 
 def lookup(node: Any, compiler: Any) -> Sql | None:
     """Return a lookup on an expression that an index has."""
+    if stored.is_generated(node.lhs) and isinstance(node, lookups.IsNull):
+        return _as_in_schema(node, compiler)
     if stored.is_stored(node.lhs) and not isinstance(node, lookups.IsNull):
         return _on_stored(node, compiler)
     if not node.rhs_is_direct_value() and not _computes_decimals(node) and (sql := _of_index(node, compiler)):

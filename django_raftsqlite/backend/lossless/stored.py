@@ -21,6 +21,7 @@ from ..postgresql.expressions.rewriting import may_repeat, walk
 from ..postgresql.expressions.sql import OPERATORS, Rewritten, by_django, fill, joined, ordinary, replaced
 from ..postgresql.expressions.types import type_of
 from ..postgresql.translations import Sql
+from .types import has_own_column
 
 _MOST_RANGES: Final = 50
 _FEW_RANGES: Final = 4
@@ -42,6 +43,19 @@ def is_stored(node: Any) -> bool:
     return kind == "numeric" and places is not None and not decimals.is_computed(node)
 
 
+def is_generated(node: Any) -> bool:
+    """Return whether a node is a decimal column that the schema computes. The compiler gives it as it is read."""
+    if type(node) is not Col or not getattr(node.target, "generated", False):
+        return False
+    kind, places, _ = types.type_of_field(node.target)
+    return kind == "numeric" and places is not None and not has_own_column(node.target)
+
+
+def unrounded(node: Any, compiler: Any) -> Sql:
+    """Return a stored decimal as an index has it."""
+    return by_django(node, compiler) if is_generated(node) else ordinary(node, compiler)
+
+
 def lookup(node: Any, compiler: Any, indexed: Sql | None) -> Sql | None:
     """Return a comparison of a stored decimal with constants. ``indexed`` is its SQL in an index, if there is one."""
     values = _constants(node, rounds=wide_decimals.rounds(compiler.connection))
@@ -49,7 +63,7 @@ def lookup(node: Any, compiler: Any, indexed: Sql | None) -> Sql | None:
         return None
     if isinstance(node, lookups.In) and len(values) > (_FEW_RANGES if may_repeat(node.lhs) else 1):
         return _among(node, compiler, values)
-    return _within_ranges(node, indexed or ordinary(node.lhs, compiler), values)
+    return _within_ranges(node, indexed or unrounded(node.lhs, compiler), values)
 
 
 def between_borders(node: Any, lhs: Sql, most_units: int) -> Sql | None:
@@ -117,7 +131,7 @@ def _border(value: Decimal, places: int) -> float:
 def _among(node: Any, compiler: Any, values: list[Decimal]) -> Sql:
     """Compare with many constants. If the column has an index, that first finds the numbers which are near one."""
     numbers = [to_sqlite(each) for each in values]
-    left = Rewritten(node.lhs, _as_read, models.Field())
+    left = Rewritten(node.lhs, as_read, models.Field())
     found = by_django(replaced(node, lhs=left, rhs=numbers), compiler)
     if type(node.lhs) is not Col or not _leads_index(field := node.lhs.target) or math.inf in map(abs, numbers):
         return found
@@ -126,7 +140,7 @@ def _among(node: Any, compiler: Any, values: list[Decimal]) -> Sql:
     rows = f'json_each(%s) AS "#given" CROSS JOIN {quote(field.model._meta.db_table)} AS "#row"'
     near = _near((column, []), "=", ('"#given".value', []), type_of(node.lhs).places)
     candidates = fill("SELECT {0} FROM {1} WHERE {2}", (column, []), (rows, [json.dumps(numbers)]), near)
-    return fill("({0} IN ({1}) AND {2})", ordinary(node.lhs, compiler), candidates, found)
+    return fill("({0} IN ({1}) AND {2})", unrounded(node.lhs, compiler), candidates, found)
 
 
 def _leads_index(field: Any) -> bool:
@@ -148,7 +162,7 @@ def with_expression(node: Any, compiler: Any) -> Sql | None:
     is_generated = any(_is_column(each) and each.target.generated for each in sides)
     if not is_generated and not all(_is_column(each) or _is_exact(each) for each in sides):
         return None
-    lhs, rhs = (Rewritten(each, _as_read) if _is_column(each) else each for each in sides)
+    lhs, rhs = (Rewritten(each, as_read) if _is_column(each) else each for each in sides)
     return _narrowed(node, compiler, by_django(replaced(node, lhs=lhs, rhs=rhs), compiler))
 
 
@@ -159,7 +173,7 @@ def _narrowed(node: Any, compiler: Any, found: Sql) -> Sql:
     for column, other, sign in ((*sides, symbol), (*sides[::-1], symbol.translate(str.maketrans("<>", "><")))):
         if _is_column(column) and may_repeat(other) and column.alias not in _aliases(other):
             places = min(type_of(each).places or 0 for each in sides if _is_column(each))
-            near = _near(ordinary(column, compiler), sign, ordinary(other, compiler), places)
+            near = _near(unrounded(column, compiler), sign, unrounded(other, compiler), places)
             found = fill("({0} AND {1})", near, found)
     return found
 
@@ -183,8 +197,9 @@ def _near(column: Sql, symbol: str, other: Sql, places: int | None) -> Sql:
     return fill(limits.get(symbol[0]) or " AND ".join(limits.values()), column, other)
 
 
-def _as_read(node: Any, compiler: Any) -> Sql:
-    sql = ordinary(node, compiler)
+def as_read(node: Any, compiler: Any) -> Sql:
+    """Return a stored decimal as the number that is read from it."""
+    sql = unrounded(node, compiler)
     places = type_of(node).places or 0
     found = decimals.as_read(node, sql, places)
     if type(node) is Col and wide_decimals.is_wide(types.column_field(node.target)):

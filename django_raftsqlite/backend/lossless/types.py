@@ -10,21 +10,14 @@ from django.db.models.expressions import Col, CombinedExpression
 from django.db.models.functions.datetime import TruncBase
 
 from ..postgresql.expressions import decimals, types
-from ..postgresql.expressions.dialects import Dialect
 from ..postgresql.expressions.sql import Rewritten, is_condition
 from ..postgresql.expressions.types import BIGINT, DURATION, FLOAT, NUMERIC, OTHER, Type, type_of
 from ..postgresql.translations import writes_own_sql
 
 _KEEP_INTEGERS: Final = (functions.Ceil, functions.Floor, functions.Sign, models.Sum)
+_IRRATIONAL: Final = (functions.Exp, functions.Ln, functions.Log, functions.Sqrt)
+_BITWISE: Final = frozenset(("&", "|", "#", "<<", ">>"))
 _KEEP_TYPES: Final = (CombinedExpression, functions.Abs, functions.Mod, *_KEEP_INTEGERS)
-
-# Django reads a column by rounding it to 15 digits, and then half to even. The first step matters only near a half.
-# The second is an addition whose result has no bits left for a fraction.
-_TO_EVEN: Final = f"+ {3 * 2**51}.0 - {3 * 2**51}.0"
-_EVEN_COUNT: Final = (
-    f"(iif({{0}} * {{1}} {_TO_EVEN} - {{0}} * {{1}} NOT BETWEEN -0.4 AND 0.4, "
-    f"pg1_number(pg1_number({{0}}) * {{1}}), {{0}} * {{1}}) {_TO_EVEN})"
-)
 
 
 def has_own_column(field: Any) -> bool:
@@ -38,7 +31,8 @@ def computes_decimal(node: Any) -> bool:
     return decimals.is_computed(node) and not _is_float_constant(node)
 
 
-def _retyped(node: Any, found: Type) -> Type:
+def retyped(node: Any, found: Type) -> Type:
+    """Return a node's type, given the one that it has in the PostgreSQL setup."""
     if found.kind == "numeric" and has_own_column(types.declared_field(node)):
         return OTHER
     if type(node) in {Col, models.Value, Rewritten}:
@@ -76,11 +70,25 @@ def _of_number(node: Any, found: Type) -> Type:
     kinds = {type_of(each).kind for each in operands}
     if found.kind == "integer":
         return OTHER if "other" in kinds and (passed_on or isinstance(node, _KEEP_TYPES)) else BIGINT
-    if found.kind == "numeric" and (_is_decimal(node, operands) or types.rule_for(types.WRAPPED, node)):
+    if getattr(node, "connector", None) in _BITWISE:
+        return BIGINT
+    if isinstance(node, functions.Cast) and found.kind == "numeric":  # SQLite's cast ignores the field's sizes
+        source = type_of(operands[0]) if operands else OTHER
+        return source if source.kind == "numeric" else NUMERIC
+    is_wrapper = types.rule_for(types.WRAPPED, node)
+    if found.kind == "numeric" and (is_wrapper or (_is_decimal(node, operands) and _can_be_exact(node, operands))):
         return found
-    if kinds == {"integer"} and isinstance(node, functions.Round):
-        return found  # SQLite's round() makes a float of an integer, and so loses the last digits of a long one
     return BIGINT if kinds == {"integer"} and isinstance(node, _KEEP_INTEGERS) else FLOAT
+
+
+def _can_be_exact(node: Any, operands: list[Any]) -> bool:
+    """Return whether a node's result has a last digit, unlike a root. SQLite also computes with a text or a float."""
+    kinds = [type_of(each).kind for each in operands]
+    if isinstance(node, functions.Power) or getattr(node, "connector", None) == "^":
+        return kinds[0] in {"integer", "numeric"} and type_of(operands[-1]).places == 0
+    if isinstance(node, functions.Round | functions.Mod):
+        return {*kinds} <= {"integer", "numeric"}
+    return not isinstance(node, _IRRATIONAL)
 
 
 def _is_decimal(node: Any, operands: list[Any]) -> bool:
@@ -94,6 +102,3 @@ def _is_float_constant(node: Any) -> bool:
     if unwrap := types.rule_for(types.WRAPPED, node):
         return _is_float_constant(unwrap(node))
     return type(node) is models.Value and not isinstance(types.declared_field(node), models.DecimalField)
-
-
-SQLITE: Final = Dialect("On this database", _retyped, _EVEN_COUNT)

@@ -62,12 +62,15 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
             ipaddress.ip_address(value)  # raises the ValueError that the application gets with psycopg
         return super().adapt_ipaddressfield_value(value)
 
+    def insert_statement(self, on_conflict=None):  # noqa: ARG002 - Django's signature
+        return "INSERT INTO"  # OR IGNORE would also drop the rows that break NOT NULL or CHECK
+
     def on_conflict_suffix_sql(self, fields, on_conflict, update_fields, unique_fields):
+        if on_conflict == OnConflict.IGNORE:
+            return "ON CONFLICT DO NOTHING"
         columns = list(unique_fields)
         sql = super().on_conflict_suffix_sql(fields, on_conflict, update_fields, columns)
-        return (
-            sql if on_conflict == OnConflict.IGNORE else with_conflict_target(sql, fields, columns, self.connection)
-        )
+        return with_conflict_target(sql, fields, columns, self.connection)
 
     def last_executed_query(self, cursor, sql, params):
         if params is not None and not params:

@@ -35,7 +35,7 @@ def _of_decimals(model: Any) -> Iterator[checks.CheckMessage]:
         if fault := _fault_of(model, expression, field):
             yield checks.Error(
                 f"{name} {fault.what}",
-                hint=f"{fault.remedy} Or use the PostgreSQL setup.",
+                hint=fault.remedy,
                 obj=model,
                 id="raftsqlite.E060",
             )
@@ -66,11 +66,10 @@ def _of_unique_constraints(model: Any) -> Iterator[checks.CheckMessage]:
             name for name in ("deferrable", "include", "nulls_distinct") if getattr(each, name) not in (None, ())
         )
         if option := next(options, None):
-            remedy = "" if option == "deferrable" else ", or use the PostgreSQL setup"
             yield checks.Error(
                 f"Django does not create the unique constraint {each.name} on SQLite, because it has {option}. "
                 "So duplicates would be stored.",
-                hint=f"Remove {option}{remedy}.",
+                hint=f"Remove {option}.",
                 obj=model,
                 id="raftsqlite.E061",
             )

@@ -1,4 +1,4 @@
-"""The SQLite setup gives the right value or an error where Django's own backend silently gives another value."""
+"""The SQLite setup has the answers of Django's own backend, but with exact decimals, times and JSON."""
 
 from __future__ import annotations
 
@@ -14,16 +14,17 @@ from itertools import product
 from typing import Any
 from uuid import uuid4
 
+import django
 import pytest
-from django.db import DataError, IntegrityError, NotSupportedError, connection, migrations, models, transaction
+from django.db import DataError, NotSupportedError, connection, migrations, models, transaction
 from django.db.migrations.state import ProjectState
 from django.db.models import Avg, Case, Count, F, Func, Max, Q, Subquery, Sum, Value, When, Window
 from django.db.models.fields.json import KT
-from django.db.models.functions import Cast, Coalesce, Concat, Greatest, Ln, Mod, Now, Round, Sqrt
+from django.db.models.functions import Cast, Coalesce, Concat, Greatest, Lag, Ln, Mod, Now, Power, Rank, Round, Sqrt
 from django.db.models.lookups import GreaterThan
 from django.db.models.sql import Query
 from django.db.models.sql.compiler import SQLCompiler
-from django.db.utils import ConnectionHandler, ProgrammingError
+from django.db.utils import ConnectionHandler
 from django.test.utils import isolate_apps
 
 from django_raftsqlite.backend.lossless import stored
@@ -117,7 +118,7 @@ def test_every_write_stores_a_decimal_that_is_read_and_found(rows: Any) -> None:
 
 
 def test_every_write_refuses_what_sqlite_would_change(rows: Any) -> None:
-    values = {"wide": D("12345678901234567.89"), "price": D("1e8"), "ratio": float("nan"), "name": "a\0b"}
+    values = {"wide": D("12345678901234567.89"), "price": D("1e8"), "ratio": float("nan")}
     for name, value in values.items():
         for write in writes(rows, name, value):
             with pytest.raises(DataError):
@@ -143,7 +144,7 @@ def test_a_long_constant_does_not_find_its_nearest_float(rows: Any) -> None:
 
 
 def test_expressions_have_their_exact_values(rows: Any) -> None:
-    data = {"digits": "12", "huge": 2**70 + 1, "word": "true", "none": None}
+    data = {"digits": "12", "huge": 2**70 + 1, "word": "true", "none": None, "yes": True}
     rows.create(price=D("10.00"), fee=D("0.29"), n=2**53 + 1, ratio=5.5, name="12", data=data)
     rows.update(day=MOMENT.date(), start=MOMENT, clock=time(23), length=timedelta(hours=5))
     for expression, right in (
@@ -155,14 +156,16 @@ def test_expressions_have_their_exact_values(rows: Any) -> None:
         (Func(F("price"), template="%(expressions)s / 4"), D("2.5")),
         (Cast(F("fee") * 100, models.IntegerField()), 29),
         (Cast("ratio", models.IntegerField()), 5),
-        (Cast(Value("1.005"), money()), D("1.01")),
+        (Cast(Value("1.005"), money()), D("1.005")),
+        (Cast(Value("12345678901234567.89"), money()) + 1, D("12345678901234568.89")),
+        (Cast(F("price") * 2, models.TextField()), "20"),
+        (Power(F("fee") + 1, 8, output_field=money()), D("7.6686282021340161")),
         (Concat(F("fee") * 3, Value("!"), output_field=models.TextField()), "0.87!"),
         (Greatest(F("price") / 4, "wide"), None),
         (F("stock") / 2, 0),
-        (F("ratio") % 2, 1.5),
-        (Mod("n", 2, output_field=models.IntegerField()), 1),
-        (Round("n"), 2**53 + 1),
         (Cast("start", models.DateTimeField()), MOMENT),
+        (Cast(Value("2024-05-01T14:30:15.123456+02:00"), models.DateTimeField()), MOMENT),
+        (Cast(Value("12:30:15.5"), models.TimeField()), time(12, 30, 15, 500_000)),
         (F("day") + F("length"), datetime(2024, 5, 1, 5, tzinfo=UTC)),
         (F("clock") + F("length"), time(4)),
         (models.ExpressionWrapper(F("day") + timedelta(days=1), models.DateField()), date(2024, 5, 2)),
@@ -170,6 +173,7 @@ def test_expressions_have_their_exact_values(rows: Any) -> None:
         ("data__word", "true"),
         ("data__huge", 2**70 + 1),
         (Cast(KT("data__digits"), models.IntegerField()), 12),
+        (Cast(KT("data__yes"), models.BooleanField()), True),
         (Cast("data__none", models.IntegerField()), None),
     ):
         assert column(rows, expression) == [right], expression
@@ -177,21 +181,90 @@ def test_expressions_have_their_exact_values(rows: Any) -> None:
     assert rows.filter(data__word="true", data__huge=2**70 + 1, data__none=None).exists()
 
 
-def test_a_bad_value_in_an_expression_raises(rows: Any) -> None:
-    rows.create(price=1, n=2**62, stock=0, ratio=-1e308, name="12 monkeys")
-    for expression in (
-        *(F(name) / F("stock") for name in ("price", "n", "ratio")),
-        *(F("n") * 2, F("ratio") * 10, Sqrt("ratio"), Ln("stock"), Mod("ratio", 0)),
-        *(Cast("name", field) for field in (models.IntegerField(), models.FloatField(), models.DateField(), money())),
-        Cast("ratio", models.IntegerField()),
-        Func("n", function="abs") / F("stock"),
+def test_a_bad_value_in_an_expression_gets_sqlites_answer(rows: Any) -> None:
+    rows.create(price=1, wide=-1, fee=0, n=2**62, stock=0, ratio=-1e308, name="12 monkeys", data={"a": "7b"})
+    for expression, answer in (
+        *((F(name) / F("stock"), None) for name in ("price", "n", "ratio")),
+        *((each, None) for each in (F("price") % F("fee"), F("price") / 0, Mod("price", "fee"), Sqrt("wide"))),
+        *((each, None) for each in (Sqrt("ratio"), Ln("stock"), Ln("fee"), Mod("ratio", 0), F("fee") ** -1)),
+        (Coalesce(F("price") / F("fee"), D(7)), 7),
+        (Window(Sum(F("price") / F("fee"))), None),
+        (F("ratio") * 10, -math.inf),
+        (F("wide").bitand(6), 6),
+        *((Cast("name", field), 12) for field in (models.IntegerField(), models.FloatField(), money())),
+        *((Cast("name", field), None) for field in (models.DateField(), models.DateTimeField(), models.TimeField())),
+        (Cast("n", money()), 2**62),
+        (Cast("data__a", models.IntegerField()), 7),
+        (Cast("ratio", models.IntegerField()), -(2**63)),
+        (Func("n", function="abs") / F("stock"), None),
+        (Func("name", function="length", output_field=models.IntegerField()) / 4.0, 2.5),
+        (Func(Value("%.1f"), "price", function="printf", output_field=models.TextField()), "1.0"),
     ):
-        with pytest.raises(DataError):
-            column(rows, expression)
-    with pytest.raises(DataError):
-        rows.update(name=F("name") + "!")
-    with pytest.raises(DataError):
-        rows.filter(name__iexact="12 monkeys\0 and more").exists()
+        assert column(rows, expression) == [answer], expression
+    assert rows.aggregate(mean=Avg(F("price") / F("fee"))) == {"mean": None}
+    rows.update(price=F("price") / F("fee"), n=F("name"))
+    assert list(rows.values_list("price", "n")) == [(None, "12 monkeys")]
+
+
+def test_a_text_with_nul_is_stored_whole_and_found(rows: Any) -> None:
+    ids = [write() for write in writes(rows, "name", "a\0b")]
+    assert column(rows.filter(name="a\0b"), "name") == ["a\0b"] * len(ids)
+    assert not rows.filter(name__startswith="b\0").exists()
+
+
+def test_equal_generated_decimals_are_one_value(rows: Any) -> None:
+    rows.bulk_create([Entry(price=D("1.10"), stock=3), Entry(price=D("3.30"), stock=1)])
+    totals = Entry.objects.values_list("total", flat=True)
+    assert list(totals.distinct()) == list(totals.union(totals)) == [D("3.30")]
+    assert list(totals.intersection(Entry.objects.values("price"))) == [D("3.30")]
+    assert list(totals.annotate(count=Count("id")).values_list("total", "count")) == [(D("3.30"), 2)]
+    assert rows.aggregate(count=Count("total", distinct=True)) == {"count": 1}
+    assert column(rows, Window(Rank(), order_by="total")) == [1, 1]
+    assert column(rows, Window(Count("id"), partition_by="total")) == [2, 2]
+    assert len(rows.annotate(rank=Window(Rank(), order_by="total")).filter(rank=1)) == 2
+    assert rows.filter(total__in=rows.values("price")).count() == 2
+    assert rows.filter(price__in=rows.filter(stock=3).values("total")).count() == 1
+    assert column(rows.order_by("total", "id"), "stock") == [3, 1]
+    assert "lossless_total" in rows.order_by("-total").explain()
+    assert "lossless_total" in Entry.objects.filter(total=None).explain()
+
+
+KEPT = ["12", 12, "true", True, "null", "[1]", [1], 2**70 + 1, 0.1, "7b", "8", "NaN", "a\0"]
+
+
+def test_a_key_of_json_keeps_its_type_on_every_way_out(rows: Any) -> None:
+    rows.bulk_create(Entry(data={"a": each}) for each in KEPT)
+    own = Subquery(Entry.objects.filter(id=models.OuterRef("id")).values("data__a"))
+    pairs = Entry.objects.values_list("id", "data__a")
+    numbered = rows.annotate(rank=Window(Rank(), order_by="id"), key=F("data__a")).filter(rank__gt=0)
+    for found in (
+        column(rows, own),
+        column(rows, Coalesce("data__b", own)),
+        column(rows, Case(When(id__gt=0, then="data__a"))),
+        column(rows, Window(Max("data__a"), partition_by="id")),
+        [value for _, value in pairs.union(pairs).order_by("id")],
+        column(numbered, "data__a"),
+        [each.key for each in numbered],
+    ):
+        assert repr(found) == repr(KEPT)
+    assert repr(column(rows, Window(Lag("data__a"), order_by="id"))[1:]) == repr(KEPT[:-1])
+    texts = Entry.objects.filter(data__a__in=["8", "7b", "12"]).values_list("data__a", flat=True)
+    assert list(texts.union(texts).order_by("data__a")) == ["12", "7b", "8"]
+
+
+def test_a_key_of_json_equals_only_a_key_of_its_type(rows: Any) -> None:
+    text, _, both = rows.bulk_create(Entry(data={"a": a, "b": b}) for a, b in (("true", True), (True, 1), (1, 1)))
+    assert list(rows.filter(data__a=F("data__b"))) == [both]
+    assert list(rows.filter(data__a__in=rows.filter(id=text.id).values("data__a"))) == [text]
+
+
+def test_a_search_for_jsons_null_does_not_find_the_text(rows: Any) -> None:
+    null, _ = rows.bulk_create(Entry(data={"a": each}) for each in (None, "null"))
+    searches = [Q(data__a=None), Q(data__a=Value(None, models.JSONField()))]
+    if django.VERSION >= (6, 1):
+        searches += [Q(data__a=models.JSONNull()), Q(data__a__in=[models.JSONNull(), 1]), Q(data__a__iexact=None)]
+    for each in searches:
+        assert list(rows.filter(each)) == [null], each
 
 
 def test_an_update_gives_each_value_the_form_of_its_column(rows: Any) -> None:
@@ -199,23 +272,21 @@ def test_an_update_gives_each_value_the_form_of_its_column(rows: Any) -> None:
     for amount in ("0.10", "0.20"):
         rows.update(price=F("price") - D(amount))
     rows.update(n=F("n") * 1.25, day=F("start"), length=F("length") / 3, data=F("data__a"), start=Now())
-    assert raw("SELECT price, n, +day, length, data FROM TABLE") == [(0, 4, "2024-05-01", 3, '"1"')]
+    assert raw("SELECT price, n, +day, length, data FROM TABLE") == [(0, 3.75, "2024-05-01", 3, '"1"')]
     assert rows.filter(start=rows.get().start).exists()
 
 
-def test_a_subquery_in_an_update_sees_the_old_rows_and_has_one_row(rows: Any) -> None:
+def test_a_subquery_in_an_update_sees_the_old_rows(rows: Any) -> None:
     rows.bulk_create(Entry(n=1) for _ in range(3))
     earlier = Entry.objects.filter(id__lte=models.OuterRef("id")).values("stock").annotate(sum=Sum("n"))
     rows.update(n=Subquery(earlier.values("sum")))
     assert column(rows, "n") == [1, 2, 3]
-    with pytest.raises(ProgrammingError, match="more than one row"):
-        rows.update(price=Subquery(Entry.objects.values("fee")))
+    assert rows.update(price=Subquery(Entry.objects.values("fee"))) == 3
 
 
-def test_ignore_conflicts_ignores_only_duplicates(rows: Any) -> None:
-    rows.bulk_create([Entry(id=1), Entry(id=1)], ignore_conflicts=True)
-    with pytest.raises(IntegrityError):
-        rows.bulk_create([Entry(stock=-1)], ignore_conflicts=True)
+def test_ignore_conflicts_skips_each_row_that_breaks_a_constraint(rows: Any) -> None:
+    rows.bulk_create([Entry(id=1), Entry(id=1), Entry(id=2, stock=-1)], ignore_conflicts=True)
+    assert column(rows, "id") == [1]
 
 
 def test_aggregates_are_exact(rows: Any) -> None:
@@ -283,8 +354,7 @@ def test_a_duration_and_a_number_convert_to_each_other(rows: Any) -> None:
         assert column(rows, expression) == [right], expression
     rows.update(price=hours * F("price"), ratio=hours, n=F("name"))
     assert raw("SELECT price, ratio, n FROM TABLE") == [(67.5, 1.5, 5)]
-    with pytest.raises(DataError):
-        column(rows, as_type(F("length") / 0, models.FloatField()))
+    assert column(rows, as_type(F("length") / 0, models.FloatField())) == [None]
 
 
 @pytest.fixture
@@ -311,6 +381,8 @@ def test_a_migration_converts_values_or_stops(migrate: Any) -> None:
         (models.DateField(), MOMENT.date(), models.DateTimeField(), datetime(2024, 5, 1, tzinfo=UTC)),
         (models.DecimalField(max_digits=9, decimal_places=4), D("2.665"), money(), D("2.67")),
         (models.TextField(), "5.0", models.SmallIntegerField(), 5),
+        (models.FloatField(), 2.0, models.IntegerField(), 2),
+        (models.TextField(), str(uuid := uuid4()), models.UUIDField(), uuid),
         (models.TextField(), "longer", models.CharField(max_length=2), "longer"),
         (money(), D("2.665"), money(12), D("2.67")),
         (models.TextField(), "12345678901234567.89", money(20), DataError),

@@ -65,7 +65,7 @@ def is_computed(node: Any) -> bool:
 def exact(node: Any, compiler: Any) -> Sql:
     """Return the exact form of a `numeric`. An integer is its own exact form."""
     if is_computed(node):
-        write: Writer = rule_for(EXACT_FORMS, node)
+        write: Writer = dialect.get().exact_form(node) or rule_for(EXACT_FORMS, node)
         return write(node, compiler)
     found = type_of(node)
     sql = ordinary(node, compiler)

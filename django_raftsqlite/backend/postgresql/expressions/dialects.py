@@ -16,11 +16,13 @@ class Dialect(NamedTuple):
     - ``retyped`` gives a node's type, from the node and the type that PostgreSQL gives it.
     - ``even_count`` is None if each stored decimal has its field's places. Otherwise it is the template that gives
       the count of units as which a stored number is read, from that number and the units in 1.
+    - ``exact_form`` gives the function that writes a computed decimal, or None for the usual one.
     """
 
     name: str
     retyped: Callable[[Any, Any], Any] | None = None
     even_count: str | None = None
+    exact_form: Callable[[Any], Any] = lambda _node: None
 
 
 POSTGRESQL = Dialect('With "compatibility": "postgresql"')

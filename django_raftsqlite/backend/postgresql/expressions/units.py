@@ -405,6 +405,13 @@ def fitted(node: Any, compiler: Any, field: Any) -> Units | None:
     return found and found._replace(bound=min(found.bound, limit))
 
 
+def _cast(node: Any, compiler: Any) -> Units | None:
+    (source,) = node.source_expressions
+    if dialect.get().exact_form(node):  # that cast does not round
+        return units_of(source, compiler)
+    return fitted(source, compiler, types.column_field(node.output_field))
+
+
 RULES: Final[dict[type, Callable[[Any, Any], Units | None]]] = {
     **dict.fromkeys((models.Case, functions.Coalesce, functions.Greatest, functions.Least), _choice),
     functions.NullIf: _choice,
@@ -413,9 +420,7 @@ RULES: Final[dict[type, Callable[[Any, Any], Units | None]]] = {
     functions.Round: _round,
     functions.Ceil: lambda node, compiler: rounded(node.lhs, compiler, 0, "ceil"),
     functions.Floor: lambda node, compiler: rounded(node.lhs, compiler, 0, "floor"),
-    functions.Cast: lambda node, compiler: fitted(
-        node.source_expressions[0], compiler, types.column_field(node.output_field)
-    ),
+    functions.Cast: _cast,
     models.Value: _constant,
     Ref: _reference,
 }
