@@ -20,6 +20,7 @@ NUMBER = Cast("code", models.IntegerField())
 
 class Genre(Model):
     has_numbers = models.BooleanField()
+    size = models.IntegerField()
 
 
 class Film(Model):
@@ -42,7 +43,7 @@ def films(databases: Databases) -> Iterator[Any]:
         with databases.here.schema_editor() as editor:
             editor.create_model(Genre)
             editor.create_model(Film)
-        Genre.objects.bulk_create(Genre(id=n, has_numbers=n == 1) for n in (1, 2, 3))
+        Genre.objects.bulk_create(Genre(id=n, has_numbers=n == 1, size=n) for n in (1, 2, 3))
         rows = ((1, 1, 45, 10, "250", True), (2, 2, 45, 0, "7b", False), (3, 1, 20, 10, "12", True))
         Film.objects.bulk_create(Film(*row) for row in rows)
         yield Film.objects
@@ -61,6 +62,8 @@ def ids(rows: Any) -> list[int]:
         (Q(number__gt=100), Q(code__regex="^[0-9]+$")),
         (Q(number__gt=100), Q(is_numbered=True), Q(points=45)),
         (Q(number__gt=100), Q(genre__has_numbers=True), Q(points=45)),
+        (Q(number__gt=100), Q(genre__size=1), Q(points=45)),
+        (Q(number__gt=100), Q(votes=10), Q(points=45)),
         (Q(number__gt=100), Exists(Genre.objects.filter(id=OuterRef("genre"), has_numbers=True))),
         (Q(number__gt=100) | Q(rating=9), Q(genre__has_numbers=True), Q(points=45)),
         (Q(rating__gte=4, votes__gt=0) | Q(id=9),),
@@ -89,6 +92,7 @@ def test_a_condition_without_a_guard_still_raises(films: Any) -> None:
 
 def test_an_index_still_serves_a_condition_that_can_raise(films: Any) -> None:
     assert "film_inverse" in films.alias(x=100 / (F("points") + 1)).filter(x=2, is_numbered=True).explain()
+    assert "film_covering (points=?)" in films.alias(x=NUMBER).filter(x=2, points=45, votes=10).explain()
     same = Genre.objects.filter(id=100 / OuterRef("points"), has_numbers=True)
     assert "PRIMARY KEY (rowid=?)" in films.filter(Exists(same)).explain()
 

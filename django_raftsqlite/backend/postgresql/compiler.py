@@ -28,7 +28,7 @@ from .expressions.memo import memo, with_memo
 from .expressions.sql import fill
 from .expressions.wide_decimals import as_written
 from .grouping import GroupingByKeys, source_of_extremes
-from .guards import guarded, in_safe_order
+from .guards import guarded, in_safe_order, sealed
 from .index_terms import with_index_terms
 from .inverted.narrowing import Narrowing
 from .semi_joins import with_semi_joins
@@ -62,7 +62,7 @@ class Translating(KnowingForms, Narrowing, plain_compiler.WithinLimits):
                 node = with_semi_joins(node, self)
             if (indexed := with_index_terms(node, self)) is not node and self.takes(Shortcut.INDEX_TERMS):
                 node = indexed
-            node = self.narrowed(node)
+            node = sealed(self.narrowed(node))
         elif node is getattr(self, "having", None) or node is getattr(self, "qualify", None):
             node = in_safe_order(node)
         for translation in marks.translations(node, self):

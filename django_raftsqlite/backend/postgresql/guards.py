@@ -20,7 +20,7 @@ from django.db.models.sql.where import AND, OR, NothingNode, WhereNode
 
 from .expressions import types
 from .expressions.rewriting import indexed
-from .expressions.sql import fill
+from .expressions.sql import Rewritten, fill
 from .index_terms import conditions_of
 from .translations import Sql, writes_own_sql
 
@@ -68,7 +68,7 @@ def in_safe_order(where: Any) -> Any:
 
 
 def guarded(where: Any, compiler: Any) -> Any:
-    """Return a WHERE or HAVING clause in its safe order, which then also holds under joins and indexes."""
+    """Return a WHERE clause in its safe order, in which SQLite's plan cannot put a guard last."""
     if not compiler.query.alias_cols:
         return where  # the SQL that a schema stores never changes
     where = in_safe_order(where)
@@ -77,6 +77,18 @@ def guarded(where: Any, compiler: Any) -> Any:
         return where
     guards = [each for each in conditions if _may_be_repeated(each)]
     return WhereNode([_behind(guards, each, compiler) for each in conditions])
+
+
+def sealed(where: Any) -> Any:
+    """Keep the repeated guards of a finished clause in force. This must follow :func:`guarded`.
+
+    Beside `kind = 1`, SQLite would replace each other `kind` by 1. It does not look for such terms beneath a COLLATE,
+    and yet finds them there for an index.
+    """
+    if not any(type(each) is _Guarded for each in conditions_of(where, AND)):
+        return where
+    clause: Any = Rewritten(where, lambda node, compiler: fill("({0}) COLLATE BINARY", compiler.compile(node)))
+    return WhereNode([clause])
 
 
 def risk_of(condition: Any) -> Risk:
@@ -114,7 +126,7 @@ def _nodes(condition: Any) -> Iterator[Any]:
 def _is_unknown(node: Any) -> bool:
     if isinstance(node, Query):
         order = node.order_by or (node.get_meta().ordering if node.default_ordering and node.model else ())
-        is_plain = all(isinstance(each, str) and each != "?" and each not in node.annotations for each in order)
+        is_plain = all(isinstance(each, str) and each != "?" and each not in node.annotations for each in order or ())
         return bool(not is_plain or node.extra or node.select_for_update)
     if type(node) in {WhereNode, NothingNode}:
         return False
@@ -162,7 +174,7 @@ def _behind(guards: list[Any], condition: Any, compiler: Any) -> Any:
     return _Guarded(WhereNode(late), condition) if late and not _may_use_index(condition, compiler) else condition
 
 
-def _columns(node: Any) -> set[tuple[str, str]]:
+def _columns(node: Any) -> set[tuple[str, Any]]:
     return {(each.alias, each.target.column) for each in _nodes(node) if isinstance(each, expressions.Col)}
 
 

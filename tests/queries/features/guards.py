@@ -16,6 +16,7 @@ for value, guard in (
     ("F('price') / F('rate')", "Q(rate__gt=0)"),
     ("100 / (F('team') - 2)", "Q(GreaterThan(F('team') - 2, 0))"),
     ("100 / (F('id') - 3)", "Q(id__gt=3)"),
+    ("100 / (F('shelf__floor') - 1) + F('id')", "Q(shelf__floor=2)"),
     ("Sqrt('number')", "Q(number__gte=0)"),
     ("Ln('price')", "Q(price__gt=0)"),
     ("Cast('name', IntegerField())", "Q(name__regex='^[0-9]+$')"),
