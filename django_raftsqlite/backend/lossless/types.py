@@ -28,7 +28,7 @@ def has_own_column(field: Any) -> bool:
 
 def computes_decimal(node: Any) -> bool:
     """Return whether a node computes a decimal, whose nearest number may lack some of its digits."""
-    return decimals.is_computed(node) and not _is_float_constant(node)
+    return decimals.is_computed(node) and type(node) is not models.Value and not _is_float_constant(node)
 
 
 def retyped(node: Any, found: Type) -> Type:
@@ -72,13 +72,18 @@ def _of_number(node: Any, found: Type) -> Type:
         return OTHER if "other" in kinds and (passed_on or isinstance(node, _KEEP_TYPES)) else BIGINT
     if getattr(node, "connector", None) in _BITWISE:
         return BIGINT
-    if isinstance(node, functions.Cast) and found.kind == "numeric":  # SQLite's cast ignores the field's sizes
+    if found.kind == "numeric" and (exact := _of_decimal(node, found, operands)):
+        return exact
+    return BIGINT if kinds == {"integer"} and isinstance(node, _KEEP_INTEGERS) else FLOAT
+
+
+def _of_decimal(node: Any, found: Type, operands: list[Any]) -> Type | None:
+    """Return the type of a decimal of PostgreSQL, or None if SQLite's float stays in its place."""
+    if isinstance(node, functions.Cast):  # SQLite's cast ignores the field's sizes
         source = type_of(operands[0]) if operands else OTHER
         return source if source.kind == "numeric" else NUMERIC
-    is_wrapper = types.rule_for(types.WRAPPED, node)
-    if found.kind == "numeric" and (is_wrapper or (_is_decimal(node, operands) and _can_be_exact(node, operands))):
-        return found
-    return BIGINT if kinds == {"integer"} and isinstance(node, _KEEP_INTEGERS) else FLOAT
+    is_exact = types.rule_for(types.WRAPPED, node) or (_is_decimal(node, operands) and _can_be_exact(node, operands))
+    return found if is_exact else None
 
 
 def _can_be_exact(node: Any, operands: list[Any]) -> bool:

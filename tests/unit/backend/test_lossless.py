@@ -186,11 +186,11 @@ def test_a_bad_value_in_an_expression_gets_sqlites_answer(rows: Any) -> None:
     for expression, answer in (
         *((F(name) / F("stock"), None) for name in ("price", "n", "ratio")),
         *((each, None) for each in (F("price") % F("fee"), F("price") / 0, Mod("price", "fee"), Sqrt("wide"))),
-        *((each, None) for each in (Sqrt("ratio"), Ln("stock"), Ln("fee"), Mod("ratio", 0), F("fee") ** -1)),
+        *((each, None) for each in (Sqrt("ratio"), Ln("stock"), Ln("fee"), Mod("ratio", 0), Power("fee", D(-1)))),
         (Coalesce(F("price") / F("fee"), D(7)), 7),
         (Window(Sum(F("price") / F("fee"))), None),
         (F("ratio") * 10, -math.inf),
-        (F("wide").bitand(6), 6),
+        (models.ExpressionWrapper(F("wide").bitand(6), models.IntegerField()), 6),
         *((Cast("name", field), 12) for field in (models.IntegerField(), models.FloatField(), money())),
         *((Cast("name", field), None) for field in (models.DateField(), models.DateTimeField(), models.TimeField())),
         (Cast("n", money()), 2**62),
@@ -454,7 +454,8 @@ def test_the_schema_is_that_of_djangos_backend(rows: Any) -> None:
         return editor.collected_sql
 
     theirs = ConnectionHandler({"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}})["default"]
-    with closing(theirs), closing(sqlite3.connect(":memory:")) as plain:
+    theirs.ensure_connection()
+    with closing(theirs.connection), closing(sqlite3.connect(":memory:")) as plain:
         assert statements(connection) == statements(theirs)
         plain.executescript("\n".join(statements(connection)))
 
