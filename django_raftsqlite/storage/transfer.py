@@ -13,7 +13,7 @@ from pathlib import Path
 
 from django.core.exceptions import SuspiciousFileOperation
 
-from ..backend.web.shared_folders import MARKS
+from ..backend.web.folder_marks import MARKS
 from ..core.common.files import replacing, sync_descriptor
 from ..core.common.progress import Progress
 from .store import CHUNK, Entry, FileTooLarge, Store, clean_name

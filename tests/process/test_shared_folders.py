@@ -69,6 +69,10 @@ def test_only_the_folder_of_the_majority_is_used(tmp_path):
         assert not list((tmp_path / "own").glob("*.pdf"))
         assert "raftsqlite.E019" in site.manage("check", status=1, NODE=peers[2], MEDIA="own").stderr
 
+        shutil.rmtree(tmp_path / "shared/.raftsqlite-members")
+        assert outcomes(site, NODE=peers[1], MEDIA="shared") == {"used"}
+        wait_until("the marks are back", lambda: len(list(tmp_path.glob("shared/.raftsqlite-*/*"))) == 2, 60)
+
         shutil.copytree(tmp_path / "shared", tmp_path / "copy")
         assert outcomes(site, NODE=peers[2], MEDIA="copy") == {"refused"}
 

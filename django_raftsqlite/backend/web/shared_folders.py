@@ -2,17 +2,18 @@
 
 Otherwise two machines would give one name to different files, and a row would lead to another user's file.
 
-A folder on a known network file system counts as shared. Any other must show that it is: each member leaves a mark
-in its folders, and a folder is shared if it has the marks of a majority of the voters. Only one can have those.
+A folder on a known network file system counts as shared. Any other must show that it is, by the marks of
+:mod:`.folder_marks`.
 
-Django has no hook before a storage is used, so two methods of FileSystemStorage are wrapped.
+Django has no hook before a storage is used, so methods of FileSystemStorage and FieldFile are wrapped. The folders
+that the models and settings name are guarded at every use. Any other is guarded when a field or an upload is saved
+there, since its storage may be chosen only then.
 """
 
 from __future__ import annotations
 
-import hashlib
-import logging
 from collections.abc import Callable, Iterator
+from contextvars import ContextVar
 from functools import cache, wraps
 from pathlib import Path
 from typing import Any, NamedTuple, cast
@@ -20,33 +21,41 @@ from typing import Any, NamedTuple, cast
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 from django.core.files.storage import FileSystemStorage, Storage, default_storage
+from django.core.files.uploadedfile import UploadedFile
 from django.db import DEFAULT_DB_ALIAS, connections, router
-from django.db.models import FileField
+from django.db.models import FileField, Model
+from django.db.models.fields.files import FieldFile
 
 from ...core.common.clock import monotonic
-from ...core.common.disks import HOST_FILE_SYSTEMS, NETWORK_FILE_SYSTEMS, file_system_of
+from ...core.common.disks import NETWORK_FILE_SYSTEMS, file_system_of
+from ...core.common.files import is_mount_point, real_path
 from ...core.node.api import NodeConfig
 from ...core.node.start import members_file
 from ...signals import leader_changed, member_changed
 from ..configuration import configure
 from ..nodes import aliases
+from .folder_marks import keep_marks, lacking, leave_mark
 
-logger = logging.getLogger("django_raftsqlite.node")
-
-MARKS = ".raftsqlite-members"
 RECHECK_SECONDS = 2.0
 """How long a folder stays accepted. A cluster can grow, and a shared folder can be unmounted."""
 SHARING_ADVICE = (
-    "Give it a storage that all machines share: GroupStorage (docs/files.md), S3, or a network file system. "
+    "Uploads need a storage that all machines share: GroupStorage (docs/files.md), S3, or a network file system. "
     "`manage.py raft files import` moves the existing files into a GroupStorage."
 )
 
 _accepted_until: dict[str, float] = {}
 """By a storage's location. All threads share it."""
+_takes_uploads_until: dict[tuple[str, str], float] = {}
+"""By location and alias, for the storages that are chosen at run time. All threads share it."""
+_saving: ContextVar[tuple[str, str] | None] = ContextVar("raftsqlite_saving_field", default=None)
+"""The alias and the description of the field whose file is being saved."""
 
 
 class UploadFolder(NamedTuple):
-    """A local folder, with the alias whose rows name its files. ``field`` is None for the default storage."""
+    """A local folder, with the alias whose rows name its files.
+
+    ``field`` says who uses it, as the beginning of a sentence. It is None for the default storage.
+    """
 
     path: Path
     alias: str
@@ -66,16 +75,16 @@ class UploadFolder(NamedTuple):
                 f'MEDIA_ROOT is not set, so STORAGES["default"] keeps its files in {self.path}. The cluster\'s other '
                 "machines would lack each upload. If they share a folder, set MEDIA_ROOT to it."
             )
-        _leave_mark(self.path, node.address)
-        voters = _voters(node)
-        absent = sorted(voter for voter in voters if not _has_mark(self.path, voter))
-        if 2 * len(absent) < len(voters):
+        if _is_within_shared_folder(self.path, node):
             return None
-        user = 'STORAGES["default"]' if self.field is None else f"The field {self.field}"
+        leave_mark(self.path, node.address)
+        if (absent := lacking(self.path, node)) is None:
+            return None
+        user = 'STORAGES["default"]' if self.field is None else self.field
         return (
             f"{user} keeps its files in {self.path}, which a majority of the cluster's machines does not share "
             f"(no sign of {', '.join(absent) or 'any member'} is there). They would lack each upload, or serve "
-            "another file of the same name. If you have replaced a shared folder by a copy, restart those members."
+            "another file of the same name."
         )
 
 
@@ -86,7 +95,7 @@ def upload_folders() -> Iterator[UploadFolder]:
         for field in model._meta.local_fields:
             path = _local_folder(field.storage) if isinstance(field, FileField) else None
             if path is not None and (alias := router.db_for_write(model)) in ours:
-                yield UploadFolder(path, alias, str(field))
+                yield UploadFolder(path, alias, f"The field {field}")
     path = _local_folder(default_storage)
     if DEFAULT_DB_ALIAS in ours and path is not None:
         yield UploadFolder(path, DEFAULT_DB_ALIAS, None)
@@ -106,6 +115,8 @@ def guard_storages() -> None:
     member_changed.connect(_mark_folders)
     for name in ("path", "url"):  # the other methods call path()
         setattr(FileSystemStorage, name, _guarded(getattr(FileSystemStorage, name)))
+    for owner, name, wrap in ((FileSystemStorage, "_save", _guarded_save), (FieldFile, "save", _naming_the_field)):
+        setattr(owner, name, wrap(getattr(owner, name)))
 
 
 def _guarded(method: Callable[..., str]) -> Callable[..., str]:
@@ -120,11 +131,48 @@ def _guarded(method: Callable[..., str]) -> Callable[..., str]:
     return guarded
 
 
+def _naming_the_field(save_file: Callable[..., None]) -> Callable[..., None]:
+    @wraps(save_file)
+    def named(file: FieldFile, name: str, content: Any, save: bool = True) -> None:
+        row = file.instance
+        alias = router.db_for_write(type(row), instance=row) if isinstance(row, Model) else DEFAULT_DB_ALIAS
+        token = _saving.set((alias, f"The field {file.field}"))
+        try:
+            save_file(file, name, content, False)
+        finally:
+            _saving.reset(token)
+        if save:  # only now, since the receivers of the row's signals may write local files of their own
+            row.save()
+
+    return named
+
+
+def _guarded_save(save: Callable[..., str]) -> Callable[..., str]:
+    @wraps(save)
+    def guarded(storage: FileSystemStorage, name: str, content: Any) -> str:
+        saver = _saving.get()
+        if saver is None and isinstance(content, UploadedFile):
+            saver = DEFAULT_DB_ALIAS, f"A {type(storage).__name__} for uploads"
+        if saver is not None and apps.ready:
+            _require_shared_for(UploadFolder(Path(storage.location), *saver))
+        return save(storage, name, content)
+
+    return guarded
+
+
+def _require_shared_for(folder: UploadFolder) -> None:
+    key = str(folder.path), folder.alias
+    if folder.alias in aliases() and monotonic() >= _takes_uploads_until.get(key, 0.0):
+        if (fault := folder.fault()) is not None:
+            raise ImproperlyConfigured(f"{SHARING_ADVICE} {fault}")
+        _takes_uploads_until[key] = monotonic() + RECHECK_SECONDS
+
+
 def _require_shared(path: Path) -> None:
     folders = [folder for folder in upload_folders() if folder.path == path]
     for folder in [each for each in folders if each.takes_marks()] or folders:
         if (fault := folder.fault()) is not None:
-            raise ImproperlyConfigured(f"{fault} {SHARING_ADVICE}")
+            raise ImproperlyConfigured(f"{SHARING_ADVICE} {fault}")
 
 
 def _mark_folders_of_cluster(using: str, node: str, **_signal: Any) -> None:
@@ -133,45 +181,22 @@ def _mark_folders_of_cluster(using: str, node: str, **_signal: Any) -> None:
 
 
 def _mark_folders(using: str, node: str, **_signal: Any) -> None:
-    for path in {folder.path for folder in upload_folders() if folder.alias == using and folder.takes_marks()}:
-        if not _is_on_the_network(path):
-            _leave_mark(path, node)
+    named = {folder.path for folder in upload_folders() if folder.alias == using and folder.takes_marks()}
+    local = [path for path in named if not _is_on_the_network(path)]
+    for path in local:
+        leave_mark(path, node)
+    keep_marks(local, configure(using, connections.settings[using]).node)
 
 
-def _voters(node: NodeConfig) -> frozenset[str]:
-    roster = members_file.read(node.folder)
-    return roster.voters if roster is not None and roster.voters else frozenset(node.peers)
+def _is_within_shared_folder(path: Path, node: NodeConfig) -> bool:
+    """Return whether one of the folders that the members mark is shared, and has this one on the same mount."""
+    inner = real_path(path)
+    for outer in {each.path for each in upload_folders() if each.takes_marks()}:
+        if (top := real_path(outer)) in inner.parents and lacking(outer, node) is None:
+            between = (each for each in (inner, *inner.parents) if top in each.parents)
+            return not any(map(is_mount_point, between))
+    return False
 
 
 def _is_on_the_network(path: Path) -> bool:
     return file_system_of(path) in NETWORK_FILE_SYSTEMS
-
-
-def _mark_of(path: Path, member: str) -> Path:
-    """Return a member's mark. Its name depends on the inode of the marks' folder, so a copy of it does not count."""
-    marks = path / MARKS
-    inode = marks.stat().st_ino if _has_lasting_inodes(path) else 0
-    return marks / hashlib.sha256(f"{inode} {member}".encode()).hexdigest()
-
-
-def _has_lasting_inodes(path: Path) -> bool:
-    """Return False for the file systems on which each machine may make up its own numbers."""
-    kind = file_system_of(path) or ""
-    return kind not in HOST_FILE_SYSTEMS and kind.partition(".")[0] != "fuse"
-
-
-def _has_mark(path: Path, member: str) -> bool:
-    try:
-        return _mark_of(path, member).exists()
-    except OSError:
-        return False
-
-
-def _leave_mark(path: Path, member: str) -> None:
-    if _has_mark(path, member):
-        return
-    try:
-        (path / MARKS).mkdir(parents=True, exist_ok=True)
-        _mark_of(path, member).touch()
-    except OSError as error:
-        logger.warning("the other members cannot tell whether they share %s with %s: %s", path, member, error)
