@@ -6,6 +6,7 @@ import gzip
 import shutil
 from collections.abc import Mapping
 from contextlib import closing
+from math import inf
 from pathlib import Path
 from typing import IO
 
@@ -20,6 +21,7 @@ from ..ops.backups.exporting import drop_our_parts
 from ..ops.backups.places import BLOCK, Folder
 from ..ops.backups.restoring import from_file
 from ..ops.backups.taking import scratch_folder, take_backup
+from ..storage.history import reused_names, storages_of
 from .answers import logged
 from .bodies import Stream
 from .dumps import dump
@@ -101,6 +103,7 @@ def load_file(alias: str, node: Gateway, begun: bytes, rest: Stream, backups: Pa
                     "nothing was replaced: the database belongs to a Django project, but the file has no table"
                     " django_migrations. To load it anyway, use `manage.py raft load`"
                 )
+            _refuse_reused_names(alias, node, ready.path)
             take_backup(alias, config, Folder(backups, config.mode))
             ready.restore()
     try:
@@ -108,6 +111,20 @@ def load_file(alias: str, node: Gateway, begun: bytes, rest: Stream, backups: Pa
     except DatabaseError as error:
         advice = "when its cluster answers, call cache.clear()"
         raise Refused(logged(f"the file was loaded, but the cache was not emptied: {advice}", error)) from error
+
+
+def _refuse_reused_names(alias: str, node: Gateway, path: Path) -> None:
+    """Raise Refused if a row of the file may lead to another's upload."""
+    with closing(node.file.open_other(path, writable=False)) as rows:
+        try:
+            is_doubtful = any(reused_names(storage, rows, inf) for storage in storages_of(alias))
+        except DatabaseError as error:
+            raise Refused(logged("nothing was replaced: the site's uploads cannot be read", error)) from error
+    if is_doubtful:
+        raise Refused(
+            "nothing was replaced: rows of the file refer to names that may belong to other uploads now. Use"
+            " `manage.py raft load`, which can give the names back"
+        )
 
 
 def _has_migrations(node: Gateway, path: Path) -> bool:

@@ -17,10 +17,12 @@ from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import SuspiciousFileOperation
 from django.core.files.storage import storages
-from django.db import OperationalError, models, router
+from django.db import DEFAULT_DB_ALIAS, OperationalError, connections, models, router
+from django.db.backends.utils import strip_quotes
 from django.utils.module_loading import import_string
 
-from ..backend.gateway import OwnTable
+from ..backend.configuration.following import followed_by
+from ..backend.gateway import OwnTable, SQLiteConnection
 from ..backend.gateway.batches import Asked
 from .backend import GroupStorage
 from .store import _DELETE, _UNDELETE, Entry, Store, clean_name
@@ -137,17 +139,55 @@ def group_storages() -> dict[str, GroupStorage]:
     return found
 
 
+def site_of(files: str) -> str:
+    """Return the alias whose rows name the files in the database ``files``."""
+    return followed_by(files) or DEFAULT_DB_ALIAS
+
+
+def storages_of(alias: str) -> list[GroupStorage]:
+    """Return the storages whose files the rows of a database name, one for each database of files."""
+    return [storage for files, storage in group_storages().items() if site_of(files) == alias]
+
+
 def names_in_rows(database: str, using: str) -> Iterator[str]:
     """Yield the names of the files in ``database`` that the rows in the database ``using`` refer to."""
+    for model, column in _columns(database, using):
+        names = model._base_manager.using(using).order_by().values_list(column.attname, flat=True)
+        try:
+            yield from _clean(names.iterator())
+        except OperationalError as error:
+            if "no such " not in str(error):  # the restored tables may be older than the models
+                raise
+
+
+def reused_names(storage: GroupStorage, rows: SQLiteConnection, written: float) -> list[str]:
+    """Return the names in a copy of the site's database that may belong to other files now.
+
+    ``rows`` reads the copy, which is not newer than the Unix time ``written``. Raises the exceptions of django.db.
+    """
+    storage.store.database.catch_up()
+    freed = {row[1] for row in storage.store._rows(_DELETED)}
+    later = {entry.name for entry in storage.store.below("") if entry.name in freed or entry.modified > written}
+    named: set[str] = set()
+    using = site_of(storage.database)
+    quote = connections[using].ops.quote_name
+    for model, column in _columns(storage.database, using) if later else ():
+        table, name = (strip_quotes(each) for each in (model._meta.db_table, str(column.column)))
+        if rows.execute("SELECT 1 FROM pragma_table_xinfo(?) WHERE name = ? COLLATE NOCASE", (table, name)).get:
+            found = rows.execute(f"SELECT {quote(name)} FROM {quote(table)}")
+            named |= later.intersection(_clean(each for (each,) in found))
+    return sorted(named)
+
+
+def _columns(database: str, using: str) -> Iterator[tuple[type[models.Model], models.FileField]]:
+    """Yield the fields in the database ``using`` whose files are in ``database``, each after its model."""
     for model in apps.get_models():
         for column, storage in file_fields(model):
-            if storage.database != database or router.db_for_write(model) != using:
-                continue
-            names = model._base_manager.using(using).order_by().values_list(column.attname, flat=True)
-            try:
-                for name in filter(None, names.iterator()):
-                    with suppress(SuspiciousFileOperation):  # no file can have such a name
-                        yield clean_name(name)
-            except OperationalError as error:
-                if "no such " not in str(error):  # the restored tables may be older than the models
-                    raise
+            if storage.database == database and router.db_for_write(model) == using:
+                yield model, column
+
+
+def _clean(names: Iterable[object]) -> Iterator[str]:
+    for name in filter(None, names):
+        with suppress(SuspiciousFileOperation):  # no file can have such a name
+            yield clean_name(name)

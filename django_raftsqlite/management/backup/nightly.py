@@ -21,6 +21,7 @@ from ...ops.backups.restoring import is_empty
 from ...ops.backups.taking import BackupFailed, take_backup
 from ...signals import send_backup_finished
 from ...statistics import analyze
+from ...storage.history import site_of
 from ..context import Context, configuration_of
 from . import uploads
 from .backups import backup_errors, owner_for, remove_old
@@ -126,7 +127,7 @@ def has_content(context: Context, place: Place) -> bool:
     """
     if not is_empty(context.config, context.config.timeout):
         return True
-    site = uploads.site_of(context.alias)
+    site = site_of(context.alias)
     in_use = site in aliases() and not owner_for(context.of(site)).empty
     return in_use and not find_backups(place) and uploads.create_tables(context.alias)
 

@@ -23,7 +23,7 @@ from ...ops.backups.restoring import Ready, RestoreFailed, catch_up, from_fetche
 from ...ops.backups.times import written
 from ...storage import GroupStorage
 from ...storage.database import check_alias
-from ...storage.history import group_storages
+from ...storage.history import group_storages, storages_of
 from ..context import Context
 from . import uploads
 from .backups import Replacement, progress_for, replace_contents
@@ -242,4 +242,4 @@ def _storages(context: Context, states: States, state: State) -> list[GroupStora
     """Return the storages whose present files are those that the rows of a state refer to."""
     owner = states.owner
     same = is_site_wide(context) or (not owner.empty and state.base in owner.restorable(states.manifests))
-    return uploads.storages_of(states.cluster.alias) if same else []
+    return storages_of(states.cluster.alias) if same else []

@@ -3,32 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import closing
 from datetime import datetime
 from math import inf
+from pathlib import Path
 
 from django.core.management.base import CommandError
-from django.db import DEFAULT_DB_ALIAS, DatabaseError
+from django.db import DatabaseError
 
-from ...backend.configuration.following import followed_by
 from ...core.common.wording import seconds
+from ...core.sqlite.determinism.connections import open_for_inspection
 from ...ops.backups.times import written
 from ...storage import GroupStorage
-from ...storage.history import History, group_storages, names_in_rows
+from ...storage.history import SLACK_SECONDS, History, group_storages, names_in_rows, reused_names, site_of
 from ...storage.store import TABLES
 from ..context import Context
 
 SHOWN = 10
 """How many names of files a message lists."""
-
-
-def site_of(files: str) -> str:
-    """Return the alias whose rows name the files in the database ``files``."""
-    return followed_by(files) or DEFAULT_DB_ALIAS
-
-
-def storages_of(alias: str) -> list[GroupStorage]:
-    """Return the storages whose files the rows of a database name, one for each database of files."""
-    return [storage for files, storage in group_storages().items() if site_of(files) == alias]
 
 
 def create_tables(alias: str) -> bool:
@@ -75,6 +67,24 @@ def check_names(context: Context, storage: GroupStorage, moment: datetime) -> No
         )
     missing = [name for name in names - lost if storage.store.find(name, ask_leader=False) is None]
     _tell_of_missing(context, files, sorted(missing), "their upload may not have been archived")
+
+
+def refuse_reused_names(storage: GroupStorage, source: Path, copy: Path) -> None:
+    """Raise CommandError if a row of ``source``, whose ``copy`` is about to be loaded, may lead to another's file."""
+    changed = max(each.stat().st_mtime for each in (source, Path(f"{source}-wal")) if each.exists())
+    try:
+        with closing(open_for_inspection(copy)) as rows:
+            reused = reused_names(storage, rows, changed + SLACK_SECONDS)
+    except DatabaseError as error:
+        raise CommandError(
+            f"nothing was changed, since the files in {storage.database} cannot be read: {error}"
+        ) from error
+    if reused:
+        raise CommandError(
+            f"nothing was changed: rows of {source} refer to names that may belong to other uploads in "
+            f"{storage.database} now: {_some(reused)}. Add --files-to TIME, with the time at which the file was "
+            "saved, to give each name back to its upload of then. If the present uploads are right, add --keep-files."
+        )
 
 
 def _tell_of_missing(context: Context, files: str, names: Sequence[str], cause: str) -> None:
