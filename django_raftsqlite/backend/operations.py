@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Sequence
 from datetime import datetime
-from decimal import Decimal
+from decimal import ROUND_HALF_EVEN, Decimal
 from functools import lru_cache
 from typing import Any
 
@@ -19,6 +19,8 @@ from ..core.driver.types import adapt
 from ..core.sqlite.entry import SQLiteValue
 from ..core.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
 from ..core.sqlite.sql.selects import locking_options
+from .functions import long_decimals
+from .functions.decimals import STORED_DIGITS
 from .migrating.watches import EXISTS, POSITIONS
 from .postgresql.library_compilers import extend_to_libraries
 from .postgresql.marker import look_up
@@ -75,14 +77,18 @@ class DatabaseOperations(SQLiteDatabaseOperations):
         return super().convert_datetimefield_value(value, expression, connection)
 
     def get_decimalfield_converter(self, expression: Any) -> Any:
-        """Return Django's converter, except that an integer keeps all its digits, and not only 15."""
+        """Return Django's converter, except that a column keeps all its digits, and not only 15."""
         djangos = super().get_decimalfield_converter(expression)
-        field: Any = expression.output_field
-        places = (field.decimal_places or 0) if isinstance(expression, Col) else 0
+        field: Any = getattr(expression.output_field, "output_field", expression.output_field)  # of a generated one
+        is_column = isinstance(expression, Col)
+        places = field.decimal_places if is_column else None
+        is_wide = is_column and int(field.max_digits or 99) > STORED_DIGITS
 
         def converter(value: Any, expression: Any, connection: Any) -> Any:
             if type(value) is int:
-                return Decimal(f"{value}.{'0' * places}")
+                return Decimal(f"{value}.{'0' * (places or 0)}")
+            if is_wide and long_decimals.is_long(value, places):
+                return long_decimals.read(value, places, ROUND_HALF_EVEN)
             return djangos(value, expression, connection)
 
         return converter

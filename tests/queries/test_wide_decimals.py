@@ -15,7 +15,7 @@ from .checked_projects import SWITCH, messages, site
 from .databases import Databases, as_default
 from .models import Model
 
-THIRD = Decimal("0.3333333333333333")
+QUOTIENT = Decimal("6.6666666666666667")
 
 
 class Measure(Model):
@@ -60,8 +60,8 @@ def test_a_float_is_rounded_and_found_as_on_postgresql(databases: Databases) -> 
     assert databases.same(saved, Measure).value == [[1] * 4, Decimal("2.67")]
 
 
-@pytest.mark.parametrize("third", [1 / 3, THIRD, F("wide") / 3])
-def test_a_third_is_refused_unless_the_option_rounds_it(
+@pytest.mark.parametrize("third", [QUOTIENT, F("wide") * 20 / 3])
+def test_a_long_quotient_is_refused_unless_the_option_rounds_it(
     databases: Databases, measures: Any, monkeypatch: Any, third: Any
 ) -> None:
     measures.create(wide=1)
@@ -69,9 +69,11 @@ def test_a_third_is_refused_unless_the_option_rounds_it(
         measures.update(wide=third)
     monkeypatch.setitem(databases.here.settings_dict["OPTIONS"], "round_decimals", True)
     measures.update(wide=third)
-    assert str(measures.get(wide=THIRD).wide) == "0.3333333333333330"
+    assert str(measures.get(wide=QUOTIENT).wide) == "6.6666666666666700"
     with pytest.raises(DataError, match="overflow"):
         measures.update(wide=third * 10**7)
+    measures.update(wide=1 / 3)
+    assert str(measures.get().wide) == "0.3333333333333330"
 
 
 def test_a_check_names_the_fields_in_which_a_third_does_not_fit(tmp_path: Path) -> None:

@@ -8,6 +8,7 @@ A function reports a bad value by raising DataError, and a case that is not impl
 both from :mod:`django_raftsqlite.core.exceptions`. The application gets Django's exception of the same name.
 
 - ``decimals``, ``numbers``, ``times``, ``text``, ``json`` and ``arrays`` compute with those types.
+- ``long_decimals`` stores and reads the decimals of 16 or 17 digits.
 - ``casts`` converts from and to text, and ``regex`` and ``quick_regex`` translate regular expressions.
 - ``intervals``, ``formats``, ``number_formats``, ``json_edits``, ``text_edits`` and ``percentiles`` have the
   functions `pg3_*`, which raw SQL needs. ``nulls`` and ``sure_patterns`` serve them.
@@ -32,6 +33,7 @@ from . import (
     intervals,
     json,
     json_edits,
+    long_decimals,
     number_formats,
     numbers,
     percentiles,
@@ -49,7 +51,7 @@ if TYPE_CHECKING:
     from ...core.sqlite.determinism.functions import FunctionRegistry
 
 _MODULES = (
-    *(arrays, casts, collation, decimals, json, numbers, search, text, times, trigrams, unaccent),
+    *(arrays, casts, collation, decimals, json, long_decimals, numbers, search, text, times, trigrams, unaccent),
     *(formats, intervals, json_edits, number_formats, percentiles, text_edits),
 )
 

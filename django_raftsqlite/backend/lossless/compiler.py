@@ -16,6 +16,7 @@ from ..postgresql.containers import computed
 from ..postgresql.converters import read_computed
 from ..postgresql.expressions import decimals, types
 from ..postgresql.expressions.dialects import dialect, in_dialect
+from ..postgresql.expressions.long_columns import wide_columns
 from ..postgresql.expressions.memo import memo, with_memo
 from ..postgresql.expressions.sql import Rewritten, replaced
 from ..postgresql.expressions.wide_decimals import as_written
@@ -103,8 +104,8 @@ class Translating(KnowingForms, plain_compiler.WithinLimits):
         kind, places, _ = types.type_of(node)
         if kind == "numeric" and decimals.is_computed(node):
             return partial(read_computed, places)
-        if kind == "numeric" and places is not None:
-            return partial(_read_stored, places)
+        if kind == "numeric" and (places is not None or wide_columns(node)):
+            return partial(_read_stored, places, bool(wide_columns(node)))
         if marked.is_json(node):
             return marked.read
         if kind in types.MOMENTS[1:] and types.type_of_field(node.output_field).kind == "date":
@@ -116,9 +117,9 @@ class Translating(KnowingForms, plain_compiler.WithinLimits):
         return self.connection.ops.convert_datefield_value(day, *others)
 
 
-def _read_stored(places: int, value: Any, _expression: Any, _connection: Any) -> Any:
+def _read_stored(places: int | None, is_wide: bool, value: Any, _expression: Any, _connection: Any) -> Any:
     """Convert a decimal that comes from a column, as Django converts the column itself."""
-    return None if value is None else computed(stored.read, value, places)
+    return None if value is None else computed(stored.read, value, places, is_wide)
 
 
 class SQLCompiler(SelectingExactly, Translating, plain_compiler.SQLCompiler):

@@ -14,9 +14,9 @@ from django.db.models.expressions import CombinedExpression
 
 from ..postgresql.expressions import decimals, types
 from ..postgresql.expressions.dialects import in_dialect
+from ..postgresql.expressions.long_columns import is_wide
 from ..postgresql.expressions.rewriting import walk
 from ..postgresql.expressions.types import type_of
-from ..postgresql.expressions.wide_decimals import is_wide
 from .dialect import SQLITE
 
 

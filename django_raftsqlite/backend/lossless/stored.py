@@ -15,8 +15,10 @@ from django.db import models
 from django.db.models import lookups
 from django.db.models.expressions import Col
 
+from ..functions import long_decimals
 from ..functions.decimals import STORED_DIGITS, checked, from_sqlite, rounded, to_sqlite
 from ..postgresql.expressions import decimals, types, wide_decimals
+from ..postgresql.expressions.long_columns import is_wide, wide_columns
 from ..postgresql.expressions.rewriting import may_repeat, walk
 from ..postgresql.expressions.sql import OPERATORS, Rewritten, by_django, fill, joined, ordinary, replaced
 from ..postgresql.expressions.types import type_of
@@ -30,8 +32,10 @@ _EXACT: Final = Context(MAX_PREC)
 _SHORT: Final = Context(STORED_DIGITS, ROUND_CEILING)
 
 
-def read(value: Any, places: int) -> Decimal:
-    """Return the decimal that Django reads from a stored number."""
+def read(value: Any, places: int | None, wide: bool = False) -> Decimal:
+    """Return the decimal that is read from a stored number. Only a wide column has more than 15 digits."""
+    if wide or places is None:
+        return long_decimals.read(value, places, ROUND_HALF_EVEN)
     return rounded(from_sqlite(value), places, ROUND_HALF_EVEN)
 
 
@@ -94,8 +98,8 @@ def _constants(node: Any, *, rounds: bool = False) -> list[Decimal] | None:
     given = [types.number_of(each) if type(each) is models.Value else each for each in given]
     if not given or not all(isinstance(each, Decimal | int) for each in given):
         return None
-    floats = {field.to_python(each): from_sqlite(each) for each in wide_decimals.given_floats(node)}
-    values = [checked(Decimal(floats.get(each, each) if wide_decimals.is_wide(field) else each)) for each in given]
+    floats = {field.to_python(each): read(each, None) for each in wide_decimals.given_floats(node)}
+    values = [checked(Decimal(floats.get(each, each) if is_wide(field) else each)) for each in given]
     return [_as_rounded(field, each) for each in values] if rounds else values
 
 
@@ -107,8 +111,9 @@ def _as_rounded(field: Any, value: Decimal) -> Decimal:
 
 def _within_ranges(node: Any, lhs: Sql, values: list[Decimal]) -> Sql:
     places = type_of(node.lhs).places or 0
-    least = [("%s", [_border(each, places)]) for each in values]
-    greatest = [("%s", [-_border(each.copy_negate(), places)]) for each in values]
+    border = _wide_border if wide_columns(node.lhs) else _border
+    least = [("%s", [border(each, places)]) for each in values]
+    greatest = [("%s", [-border(each.copy_negate(), places)]) for each in values]
     if symbol := types.rule_for(OPERATORS, node):
         return fill(f"{{0}} {symbol} {{1}}", lhs, least[0] if symbol in {">=", "<"} else greatest[0])
     ranges = [(least[0], greatest[1])] if isinstance(node, lookups.Range) else zip(least, greatest, strict=True)
@@ -128,12 +133,23 @@ def _border(value: Decimal, places: int) -> float:
     return middle if read(middle, places) >= value else math.nextafter(middle, math.inf)
 
 
+def _wide_border(value: Decimal, places: int) -> float:
+    """Return the least number that is read as ``value`` or more from a wide column."""
+    value = rounded(value, places, ROUND_CEILING)
+    limit = Decimal((0, (1,), STORED_DIGITS - places))
+    if limit.copy_negate() < value <= limit or 2**52 <= value.copy_abs() < 2**63:
+        return _border(value, places)
+    number = float(_EXACT.subtract(value, Decimal((0, (5,), -places - 1))))
+    near = math.nextafter(number, -math.inf), number, math.nextafter(number, math.inf)
+    return next((each for each in near if math.isfinite(each) and read(each, places, True) >= value), number)
+
+
 def _among(node: Any, compiler: Any, values: list[Decimal]) -> Sql:
     """Compare with many constants. If the column has an index, that first finds the numbers which are near one."""
-    numbers = [to_sqlite(each) for each in values]
+    numbers = [to_sqlite(each) for each in values if long_decimals.fits(each)]
     left = Rewritten(node.lhs, as_read, models.Field())
     found = by_django(replaced(node, lhs=left, rhs=numbers), compiler)
-    if type(node.lhs) is not Col or not _leads_index(field := node.lhs.target) or math.inf in map(abs, numbers):
+    if type(node.lhs) is not Col or not _leads_index(field := node.lhs.target):
         return found
     quote = compiler.connection.ops.quote_name
     column = f'"#row".{quote(field.column)}'
@@ -202,7 +218,8 @@ def as_read(node: Any, compiler: Any) -> Sql:
     sql = unrounded(node, compiler)
     places = type_of(node).places or 0
     found = decimals.as_read(node, sql, places)
-    if type(node) is Col and wide_decimals.is_wide(types.column_field(node.target)):
+    if type(node) is Col and is_wide(types.column_field(node.target)):
         is_long = f"typeof({{0}}) = 'real' AND abs({{0}}) BETWEEN 1e{STORED_DIGITS - places} AND 1e308"
-        found = fill(f"iif({is_long}, pg1_number({{0}}), {{1}})", sql, found)
+        exact = f"pg1_decimal_round(pg1_text('float', {{0}}), {places})"
+        found = fill(f"iif({is_long}, pg1_number({exact}), {{1}})", sql, found)
     return fill("CAST({0} AS NUMERIC)", found)

@@ -13,17 +13,18 @@ from decimal import Decimal
 from typing import Any, Final
 
 from django.db import DataError, models
-from django.db.models.expressions import DatabaseDefault
+from django.db.models.expressions import Col, DatabaseDefault
 from django.db.models.sql import InsertQuery, UpdateQuery
 from django.utils.dateparse import parse_duration
 
 from ...core import exceptions
 from ..functions import casts as cast_functions
 from ..functions import decimals as decimal_functions
+from ..functions import long_decimals
 from ..functions.numbers import in_range
 from .containers import is_array, is_container, stored
-from .expressions import casts, containers, decimals, quick_decimals, search, types, wide_decimals
-from .expressions.rewriting import may_rewrite
+from .expressions import casts, containers, decimals, long_columns, quick_decimals, search, types, wide_decimals
+from .expressions.rewriting import may_rewrite, walk
 from .expressions.sql import Rewritten, call, fill, ordinary, refusal, used_for
 from .translations import Sql
 
@@ -68,13 +69,13 @@ def _holds_as_it_is(field: Any, text: str) -> bool:
 
 def _checked(field: Any, column: Any, value: Any, connection: Any) -> Any:
     try:
-        return _fitted(column, value, connection)
+        return _fitted(field, column, value, connection)
     except exceptions.DataError as error:
         hint = '. OPTIONS["round_decimals"] = True rounds such values.' if "stored exactly" in str(error) else ""
         raise DataError(f"{error} (in {field}){hint}") from None
 
 
-def _fitted(column: Any, value: Any, connection: Any) -> Any:
+def _fitted(field: Any, column: Any, value: Any, connection: Any) -> Any:
     if isinstance(value, str):
         if not _holds_as_it_is(column, value) and (length := _length(column, connection)):
             return cast_functions.limited(value, length)
@@ -83,8 +84,17 @@ def _fitted(column: Any, value: Any, connection: Any) -> Any:
     elif isinstance(value, Decimal) and target_of(column).kind == "numeric":
         if wide_decimals.rounds(connection):
             value = wide_decimals.shortened(column, value)
-        return decimal_functions.stored(decimal_functions.checked(value), column.max_digits, column.decimal_places)
+        return _stored_decimal(field, column, decimal_functions.checked(value), connection)
     return value
+
+
+def _stored_decimal(field: Any, column: Any, value: Decimal, connection: Any) -> int | float:
+    try:
+        return decimal_functions.stored(value, column.max_digits, column.decimal_places)
+    except exceptions.DataError:
+        if not long_columns.may_store(field, connection):
+            raise
+    return long_decimals.stored(value, column.max_digits, column.decimal_places)
 
 
 def assigned_expression(field: Any, expression: Any) -> Any:
@@ -130,9 +140,11 @@ def as_decimal(node: Any, compiler: Any, column: Any) -> Sql:
     size = [decimals.literal(each) for each in (column.max_digits, column.decimal_places)]
     value: Sql = ("{0}", [])
     is_write = isinstance(compiler.query, InsertQuery | UpdateQuery)  # a schema does not depend on the option
-    if is_write and wide_decimals.is_wide(column) and wide_decimals.rounds(compiler.connection):
+    if is_write and long_columns.is_wide(column) and wide_decimals.rounds(compiler.connection):
         value = call("pg1_number", value if column.max_digits is None else call("pg1_decimal_fit", value, *size))
-    store, _ = call("pg1_decimal_store", value, *size)
+    converts_column = compiler.query.alias_cols and any(isinstance(each, Col) for each in walk(node))
+    may_be_long = (is_write or converts_column) and long_columns.may_store(column, compiler.connection)
+    store, _ = call("pg3_decimal_store" if may_be_long else "pg1_decimal_store", value, *size)
     quick = quick_decimals.for_column(node, compiler, column, store) if may_rewrite(compiler) else None
     return quick or fill(store, decimals.to_decimal(node, compiler))
 

@@ -24,6 +24,7 @@ from .expressions.types import (
     MOMENTS,
     NUMBERS,
     SIMPLE_FIELDS,
+    collected_by,
     column_field,
     declared_field,
     passed_on,
@@ -164,7 +165,7 @@ class ContainerOperations:
         element = Value(None, base)
         found = type_of_elements(expression)
         if found.kind in {*NUMBERS, *MOMENTS}:
-            steps = self.converters_of(found)  # type: ignore[attr-defined]
+            steps = self.converters_of(found, collected_by(expression))  # type: ignore[attr-defined]
         else:
             steps = super().get_db_converters(element)  # type: ignore[misc]
         # ArrayField itself calls from_db_value().

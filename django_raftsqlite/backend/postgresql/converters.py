@@ -10,6 +10,7 @@ from typing import Any
 
 from django.db import DataError
 
+from ..functions import long_decimals
 from ..functions.decimals import from_sqlite
 from .containers import computed
 from .expressions import quick_decimals, types
@@ -21,6 +22,13 @@ def read_decimal(places: int | None, value: Any, _expression: Any, _connection: 
         return None
     found = computed(from_sqlite, value, places)
     return found or found.copy_abs()  # zero has no sign
+
+
+def read_long(places: int | None, value: Any, expression: Any, connection: Any) -> Any:
+    """Convert the number of a column that may hold 16 or 17 digits."""
+    if long_decimals.is_long(value, places) and value:
+        return long_decimals.read(value, places)
+    return read_decimal(places, value, expression, connection)
 
 
 def read_computed(places: int | None, value: Any, expression: Any, connection: Any) -> Any:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
@@ -22,10 +22,11 @@ from ..operations import DatabaseOperations as PlainOperations
 from ..raw_refusal import MARK, is_marked
 from .constraints import with_conflict_target
 from .containers import ContainerOperations
-from .converters import converters_of, read_computed, read_decimal
+from .converters import converters_of, read_computed, read_decimal, read_long
 from .expressions import decimals, float4, types
 from .expressions.casts import as_text
 from .expressions.comparisons import as_stored_uuid
+from .expressions.long_columns import wide_columns
 from .expressions.sql import Rewritten, is_condition
 from .raw.values import Use, spelled
 
@@ -120,13 +121,18 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
             return [float4.from_real]
         if found.kind == "numeric" and decimals.is_computed(expression):
             return [partial(read_computed, found.places)]
+        if found.kind == "numeric" and wide_columns(expression):
+            return [partial(read_long, found.places)]
         if found.kind in {*types.NUMBERS, *types.MOMENTS} and not is_condition(expression):
             return self.converters_of(found)
         return super().get_db_converters(expression)
 
-    def converters_of(self, found: types.Type) -> list[Callable[..., Any]]:
-        """Return the converters for a type of numbers or of moments."""
+    def converters_of(self, found: types.Type, collected: Sequence[Any] = ()) -> list[Callable[..., Any]]:
+        """Return the converters for a type of numbers or of moments. ``collected`` are an array's sources."""
+        if found.kind == "numeric" and any(map(wide_columns, collected)):
+            return [partial(read_long, found.places)]
         return converters_of(found, self)
 
     def get_decimalfield_converter(self, expression):
-        return partial(read_decimal, types.type_of_field(expression.output_field).places)
+        read = read_long if wide_columns(expression) else read_decimal
+        return partial(read, types.type_of_field(expression.output_field).places)

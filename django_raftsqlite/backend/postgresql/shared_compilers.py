@@ -19,6 +19,7 @@ from .converters import converters_of
 from .expressions import decimals, quick_decimals, types
 from .expressions.casts import coerced
 from .expressions.containers import refuse_mixed_arrays
+from .expressions.long_columns import wide_columns
 from .expressions.memo import with_memo
 from .expressions.sql import fill, ordinary, replaced
 from .shortcuts import Shortcut
@@ -155,7 +156,8 @@ class SelectingExactly(KnowingForms):
             each_type = {types.type_of(node) for node in nodes}
             common = types.common_type(each_type)
             if common.kind == "numeric":
-                if self.selects_exactly and (len(each_type) > 1 or any(map(decimals.is_computed, nodes))):
+                differ = len(each_type) > 1 or len({bool(wide_columns(node)) for node in nodes}) > 1
+                if self.selects_exactly and (differ or any(map(decimals.is_computed, nodes))):
                     found[place] = common
             elif len(each_type) > 1 and common.kind in {"float", *types.MOMENTS}:
                 found[place] = common

@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import datetime, timedelta
-from decimal import Context, Decimal
+from decimal import ROUND_HALF_UP, Context, Decimal
 from typing import Any
 from uuid import UUID
 
@@ -21,13 +21,14 @@ from django.db.backends.utils import strip_quotes
 
 from ...core.common.properties import cached_property
 from ...core.sqlite.text import folded, names, quoted
-from ..functions import arrays, decimals
+from ..functions import arrays, decimals, long_decimals
 from ..functions import json as jsonb
 from ..gateway.connections import serializable
 from ..migrating.stored import read_table, without_parts
 from .assignment import assigned, bound
 from .containers import computed, element_type, is_array
 from .expressions.casts import within
+from .expressions.long_columns import is_wide
 from .expressions.types import column_field, type_of_field
 from .table import KINDS, SWITCH, Mark
 
@@ -155,6 +156,9 @@ class Values:
         if self._kind != "numeric":
             return _PARSERS[self._kind](stored) if self._kind in _PARSERS else stored
         places = self._target.decimal_places
+        if is_wide(self._target) and long_decimals.is_long(stored, places):
+            rounding = ROUND_HALF_UP if compatibility == "postgresql" else self._target.context.rounding
+            return long_decimals.read(stored, places, rounding)
         if compatibility == "postgresql" or places is None or isinstance(stored, str):
             return computed(decimals.from_sqlite, stored, places)
         number = Context(decimals.STORED_DIGITS).create_decimal_from_float(stored)

@@ -40,7 +40,7 @@ def of_decimals(configurations: Mapping[str, Configuration]) -> Iterator[checks.
         ours = (model for model in apps.get_models() if router.allow_migrate_model(alias, model))
         if names := [str(field) for model in ours for field in model._meta.local_fields if _refuses_a_third(field)]:
             yield checks.Warning(
-                f"{alias}: SQLite keeps {STORED_DIGITS} digits of a decimal, so saving a value such as 1/3 raises "
+                f"{alias}: SQLite keeps {STORED_DIGITS} digits of a decimal, so saving a value such as 20/3 raises "
                 f"DataError in these fields: {', '.join(names)}.",
                 hint='Set OPTIONS["round_decimals"] = True to round such values, or use fewer decimal_places.',
                 id="raftsqlite.W060",

@@ -6,15 +6,16 @@ import json
 import re
 from collections.abc import Callable
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
-from decimal import MAX_PREC, Context, Decimal
-from functools import partial
+from decimal import MAX_PREC, ROUND_HALF_EVEN, ROUND_HALF_UP, Context, Decimal
+from functools import cache, partial
 from ipaddress import IPv6Address
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from ...backend.functions import arrays, decimals
+from ...backend.functions import arrays, decimals, long_decimals
 from ...backend.functions import json as jsonb
 from ...backend.postgresql.containers import element_type, is_array, is_json
+from ...backend.postgresql.expressions.long_columns import may_store
 from ...backend.postgresql.expressions.types import NUMBERS
 from ...backend.postgresql.expressions.wide_decimals import shortened
 from ...backend.postgresql.table import COPY, KINDS, Mark
@@ -173,9 +174,24 @@ def codec_of(field: Any, connection: Any) -> Codec | None:
     if is_json(field):
         codec = codec_for("jsonb", None)
         return codec._replace(to_sqlite=jsonb.canonical) if is_compatible(connection) else codec
-    if field.get_internal_type() != "DecimalField" or (places := field.decimal_places) is None:
+    if field.get_internal_type() != "DecimalField":
         return None
-    if not is_compatible(connection):
-        return codec_for(f"numeric({field.max_digits},{places})", None)
-    read = partial(decimals.from_sqlite, places=places)  # raw SQL may have stored more places
-    return Codec(read, lambda value: decimals.to_sqlite(shortened(field, value)), _ALL_DIGITS.normalize)
+    places = field.decimal_places
+    if not hasattr(connection, "compatibility"):
+        return codec_for("numeric" if places is None else f"numeric({field.max_digits},{places})", None)
+    # Raw SQL may have stored more places.
+    rounding = ROUND_HALF_UP if is_compatible(connection) else ROUND_HALF_EVEN
+    read = partial(long_decimals.read, places=places, rounding=rounding)
+    return Codec(
+        read, partial(_store_here, field, cache(partial(may_store, field, connection))), _ALL_DIGITS.normalize
+    )
+
+
+def _store_here(field: Any, may_be_long: Callable[[], bool], value: Decimal) -> int | float:
+    """Return the number for a column of this backend, which keeps some decimals of 16 or 17 digits."""
+    short = shortened(field, value)
+    return decimals.to_sqlite(value if short != value and _is_long(field, value) and may_be_long() else short)
+
+
+def _is_long(field: Any, value: Decimal) -> bool:
+    return long_decimals.read(decimals.to_sqlite(value), field.decimal_places) == value

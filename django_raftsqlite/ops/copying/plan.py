@@ -10,6 +10,7 @@ from django.db import connections, router
 from django.db.backends.utils import strip_quotes, truncate_name
 
 from ...backend.migrating.watches import POSITIONS
+from ...backend.postgresql.expressions.long_columns import is_wide
 from ...backend.postgresql.expressions.types import column_field, type_of_field
 from ...backend.postgresql.marker import MARKER
 from ..packages.table import used
@@ -119,17 +120,18 @@ class Plan:
         for side, column_type in zip(sides, (old_type, new_type), strict=True):
             if side.vendor == "postgresql":
                 kind = _stored_type(field, side, column_type)
-        if field and (any(map(is_compatible, sides)) or _leaves_exact_lookups(field, *sides)):
+        if field and (any(map(is_compatible, sides)) or _is_our_decimal(field, *sides)):
             special = [codec_of(column_field(field), each) for each in sides]
             if None not in special:
                 return list(filter(None, special))
         return [codec_for(kind, each.timezone) if kind else Codec() for each in sides]
 
 
-def _leaves_exact_lookups(field: Any, source: Any, target: Any) -> bool:
-    """Return whether a decimal goes to Django's SQLite backend. Only ours finds a value with too many places."""
+def _is_our_decimal(field: Any, source: Any, target: Any) -> bool:
+    """Return whether a decimal needs this backend's form. Only that has 17 digits, and finds too many places."""
     leaves = hasattr(source, "compatibility") and not hasattr(target, "compatibility") and target.vendor == "sqlite"
-    return leaves and type_of_field(field).kind == "numeric"
+    is_ours = hasattr(source, "compatibility") or hasattr(target, "compatibility")
+    return type_of_field(field).kind == "numeric" and (leaves or (is_ours and is_wide(column_field(field))))
 
 
 def _stored_type(field: Any, connection: Any, column_type: str) -> str:

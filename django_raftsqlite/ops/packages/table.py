@@ -182,7 +182,7 @@ PACKAGES: Final = (
     Package("django-migration-linter", "6.0.0", "django_migration_linter", fault=_LINTER),
     Package("django-model-utils", "5.0.0", modules=("model_utils",), note="`JoinQueryset.join()` is refused."),
     Package("django-modeltranslation", "0.20.6", "modeltranslation"),
-    Package("django-money", "3.6.2", "djmoney", note="An amount of more than 15 digits is refused."),
+    Package("django-money", "3.6.2", "djmoney", note="An amount of more than 15 digits may be refused."),
     Package("django-mptt", "0.25.0", modules=("mptt",)),
     Package("django-oauth-toolkit", "3.4.2", "oauth2_provider"),
     Package("django-ordered-model", "3.7.4", modules=("ordered_model",)),

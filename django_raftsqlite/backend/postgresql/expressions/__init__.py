@@ -7,7 +7,7 @@
 - ``text`` and ``times`` hold the lookups and functions on those types, and ``now`` the present time.
 - ``rewriting`` says when a query gets quicker SQL than a schema. ``quick_decimals`` writes that SQL with ``units``
   and ``totals``. ``quick_times`` and ``days`` write it with ``zones``.
-- ``wide_decimals`` fits values into fields of more than 15 digits.
+- ``wide_decimals`` fits values into fields of more than 15 digits, and ``long_columns`` reads all their digits.
 - ``search`` holds the functions of full-text search and trigrams, and ``float4`` the type of their results.
 - ``comparisons`` compares and sorts, and checks that a subquery gives one value.
 - ``own_sql`` handles a project's own expressions, and ``formulas`` reads their arithmetic.

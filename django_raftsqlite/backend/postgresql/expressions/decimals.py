@@ -25,6 +25,7 @@ from ..translations import Sql, is_customized, translates
 from . import types
 from .dialects import dialect
 from .float4 import is_real
+from .long_columns import with_all_digits
 from .memo import memoized
 from .rewriting import may_repeat, repeating
 from .sql import NO_COLLATION, Writer, argument, by_branch, call, fill, ordinary, over, refusal
@@ -71,7 +72,9 @@ def exact(node: Any, compiler: Any) -> Sql:
     sql = ordinary(node, compiler)
     if found.kind != "numeric":
         return sql
-    return call("pg1_decimal", as_read(node, sql, found.places), literal(found.places))
+    return call(
+        "pg1_decimal", with_all_digits(node, as_read(node, sql, found.places), compiler), literal(found.places)
+    )
 
 
 def as_read(node: Any, sql: Sql, places: int | None) -> Sql:

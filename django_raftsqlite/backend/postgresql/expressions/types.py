@@ -319,6 +319,11 @@ def kinds_of_elements(array: Any) -> set[str]:
     return {each.kind for origin in origins for each in _types_in(origin)} - {"other", "unknown"}
 
 
+def collected_by(array: Any) -> list[Any]:
+    """Return the expressions whose single values an array collects."""
+    return [each for each in _origins(array) if not _is_array(each)]
+
+
 def _is_array(node: Any) -> bool:
     return hasattr(column_field(declared_field(node)), "base_field")
 

@@ -8,18 +8,13 @@ from typing import Any
 
 from django.db import models
 from django.db.models import lookups
-from django.db.models.expressions import Col
 
-from ...functions.decimals import STORED_DIGITS, checked, from_sqlite, rounded, to_sqlite
+from ...functions import long_decimals
+from ...functions.decimals import checked, from_sqlite, rounded, to_sqlite
 from ..translations import Sql, translates
-from . import types
-from .rewriting import may_rewrite
-from .sql import COMPARISONS, by_django
-
-
-def is_wide(field: Any) -> bool:
-    """Return whether a field allows decimals that SQLite cannot hold."""
-    return isinstance(field, models.DecimalField) and int(field.max_digits or 99) > STORED_DIGITS
+from . import decimals, types
+from .long_columns import is_wide, wide_columns
+from .sql import COMPARISONS, by_django, replaced
 
 
 def rounds(connection: Any) -> bool:
@@ -32,7 +27,7 @@ def _at_places(field: Any, value: Decimal) -> Decimal:
 
 
 def shortened(field: Any, value: Decimal) -> Decimal:
-    """Round a decimal to its field's places, and then to the digits that SQLite keeps."""
+    """Round a decimal to its field's places, and then to 15 digits."""
     return from_sqlite(to_sqlite(_at_places(field, value)))
 
 
@@ -60,19 +55,38 @@ def given_floats(lookup: Any) -> set[float]:
 @translates(*COMPARISONS)
 def lookup_as_stored(node: Any, compiler: Any) -> Sql | None:
     """Compare with a value as it would be stored, so that it finds its row wherever it does on PostgreSQL."""
-    if type(node.lhs) is not Col or not is_wide(field := node.lhs.target):
+    if not (node.rhs_is_direct_value() and compiler.query.alias_cols) or not (columns := wide_columns(node.lhs)):
         return None
-    if not (node.rhs_is_direct_value() and may_rewrite(compiler)):
+    if decimals.is_computed(node.lhs):
         return None
+    field = types.column_field(columns[0].output_field)
+    floats = {field.to_python(each): each for each in given_floats(node)}
 
     def stored(value: Any) -> Any:
         if not isinstance(value, Decimal) or _at_places(field, value) != value:
             return value
-        short = shortened(field, value)
-        was_float = float(short) in floats
-        return short if was_float or rounds(compiler.connection) else value
+        if rounds(compiler.connection):
+            return shortened(field, value)
+        return long_decimals.read(floats[value], None) if value in floats else value
 
-    floats = given_floats(node)
-    copy = node.copy()
-    copy.rhs = list(map(stored, node.rhs)) if isinstance(node, lookups.In | lookups.Range) else stored(node.rhs)
-    return None if copy.rhs == node.rhs else by_django(copy, compiler)
+    given = list(node.rhs) if isinstance(node, lookups.In | lookups.Range) else [node.rhs]
+    values = list(map(stored, given))
+    if all(isinstance(each, Decimal) for each in values if each is not None) and not all(map(_fits, values)):
+        return by_django(_with_neighbours(node, values), compiler)
+    rhs = values if isinstance(node, lookups.In | lookups.Range) else values[0]
+    return None if values == given else by_django(replaced(node, rhs=rhs), compiler)
+
+
+def _fits(value: Decimal | None) -> bool:
+    return value is None or long_decimals.fits(checked(value))
+
+
+def _with_neighbours(node: Any, values: list[Any]) -> Any:
+    """Return an equivalent lookup whose constants fit. The nearest float of another one may be a row's value."""
+    if isinstance(node, lookups.In):
+        return replaced(node, rhs=list(filter(_fits, values)))
+    least = values[0] and long_decimals.ceiling(values[0])
+    greatest = values[-1] and long_decimals.floor(values[-1])
+    if isinstance(node, lookups.Exact | lookups.Range):
+        return lookups.Range(node.lhs, [least, greatest])
+    return replaced(node, rhs=least if isinstance(node, lookups.GreaterThanOrEqual | lookups.LessThan) else greatest)

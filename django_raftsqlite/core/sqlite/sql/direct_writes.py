@@ -50,6 +50,7 @@ _NAMES: Final = """
     pg1_between pg1_decimal pg1_decimal_abs pg1_decimal_add pg1_decimal_divide pg1_decimal_extreme pg1_decimal_fit
     pg1_decimal_multiply pg1_decimal_round pg1_decimal_store pg1_decimal_subtract pg1_extreme pg1_float pg1_integer
     pg1_lower pg1_number pg1_parse pg1_scale pg1_shift pg1_text pg1_upper pg1_varchar pg2_caseless pg2_en_us pg2_icu
+    pg3_decimal_store
     pg3_add_months pg3_age_part pg3_initcap pg3_interval pg3_make_date pg3_timestamp
 """
 _ALLOWED_NAMES: Final = frozenset([*_NAMES.split(), "binary", "nocase", "rtrim"])
