@@ -8,6 +8,7 @@
   ``lossless`` borrows those of its translations without which SQLite would lose a value.
 - ``consistency`` has the read levels, ``tokens`` the sessions' tokens, and ``retrying`` repeats a transaction.
 - ``locking_subqueries`` takes the row locks that a write's subquery asks for.
+- ``cascades`` deletes the chains of rows that are too long for SQLite's own cascade.
 - ``raw_refusal`` has the error for raw SQL that SQLite would compute in another way, and the comment that allows it.
 - ``cached_tables`` finds the writes of batches and of the HTTP API that django-cachalot would miss.
 - ``gateway`` is the services' only way to the core.

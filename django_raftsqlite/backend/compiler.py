@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import uuid
 from decimal import Decimal
 from itertools import chain
 from typing import Any, Final
@@ -9,8 +10,8 @@ from typing import Any, Final
 import django
 from django.core.exceptions import EmptyResultSet
 from django.db import models
-from django.db.models import Aggregate
-from django.db.models.expressions import Col
+from django.db.models import Aggregate, functions
+from django.db.models.expressions import Col, DatabaseDefault
 from django.db.models.fields.tuple_lookups import TupleIn
 from django.db.models.lookups import Exact, In
 from django.db.models.sql import compiler
@@ -27,6 +28,7 @@ _MAY_BE_LONG: Final[Any] = (WhereNode, Aggregate, TupleIn)
 Parameters: Any = tuple if django.VERSION >= (6, 0) else list
 """The type in which Django's own expressions return parameters. Custom lookups add such sequences with `+`."""
 _PLAIN_VALUES: Final = frozenset((str, int, float, bool, bytes, memoryview, Decimal, type(None)))
+_UUID7: Final = getattr(functions, "UUID7", None) if hasattr(uuid, "uuid7") else None  # Django 6.1, Python 3.14
 _KEYS: Final = frozenset((models.ForeignKey, models.OneToOneField))
 _AS_STORED: Final = frozenset(
     each
@@ -102,6 +104,15 @@ def regrouped(node: Any) -> Any:
 
 class InsertingPlainRows(compiler.SQLInsertCompiler):
     """The part that both setups' compilers of INSERT share."""
+
+    def pre_save_val(self, field: Any, obj: Any) -> Any:
+        """Draw a UUID7 here, in the order of the rows. Those of the SQL function are random within a millisecond."""
+        value: Any = super().pre_save_val(field, obj)
+        if _UUID7 is None or not isinstance(field, models.UUIDField):
+            return value
+        node = value.get_source_expressions()[0] if isinstance(value, DatabaseDefault) else value
+        is_plain = type(node) is _UUID7 and not (node.source_expressions or node.extra)
+        return vars(uuid)["uuid7"]() if is_plain else value
 
     def assemble_as_sql(self, fields: Any, value_rows: Any) -> Any:
         """Return each row's placeholders and parameters. Django makes several calls for each value."""

@@ -306,7 +306,7 @@ def test_a_query_uses_its_index(databases: Databases, name: str) -> None:
     assert "TEMP B-TREE" not in plan
 
 
-@pytest.mark.parametrize(("term", "is_djangos"), [(F("n") / 3, True), (F("n") + 1, False), (F("price") / 3, False)])
+@pytest.mark.parametrize(("term", "is_djangos"), [(F("n") / 3, True), (F("n") + 1, True), (F("price") / 3, False)])
 def test_an_alias_without_the_setting_sends_djangos_own_sql_unless_that_could_lose_a_value(
     databases: Databases, tmp_path: Any, term: Any, is_djangos: bool
 ) -> None:

@@ -40,6 +40,9 @@ INTERPRETER = (
 )
 # The translations use Django's private API, and the other tests run on the oldest series.
 TRANSLATIONS = ("tests/queries/test_generator.py::test_random_queries_give_the_answers_of_postgresql",)
+# What Django 6.1 has added. Its UUID7() needs Python 3.14.
+NEW_FEATURES = ("tests/unit/backend/test_newest_django.py", "tests/unit/backend/test_lossless.py")
+QUERIES = tuple(f"tests/queries/test_{name}.py" for name in ("beside_sqlite", "guards", "long_decimals", "answers"))
 
 
 def _passes(pair: Pair, tests: Sequence[str], output: Path) -> None:
@@ -95,7 +98,9 @@ def test_the_lock_is_about_no_machine() -> None:
 
 @pytest.mark.soak
 @pytest.mark.timeout(2400)
-@pytest.mark.parametrize(("pair", "tests"), [(OLDEST, BEHAVIOUR), (NEWEST, DJANGO)], ids=["oldest", "newest"])
+@pytest.mark.parametrize(
+    ("pair", "tests"), [(OLDEST, BEHAVIOUR), (NEWEST, DJANGO + QUERIES)], ids=["oldest", "newest"]
+)
 @pytest.mark.may_skip
 def test_our_tests_pass_at_both_ends_of_what_is_admitted(pair: Pair, tests: Sequence[str], tmp_path: Path) -> None:
     if (Version(version("apsw")), version("django")) == (Version(pair.apsw), pair.django):
@@ -106,7 +111,7 @@ def test_our_tests_pass_at_both_ends_of_what_is_admitted(pair: Pair, tests: Sequ
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("python", [declared_pythons()[-1], soak(declared_pythons()[-2])])
 def test_our_tests_pass_on_the_newest_pythons_that_are_declared(python: str, tmp_path: Path) -> None:
-    _passes(replace(NEWEST, python=python), INTERPRETER + TRANSLATIONS, tmp_path / "output")
+    _passes(replace(NEWEST, python=python), INTERPRETER + TRANSLATIONS + NEW_FEATURES, tmp_path / "output")
 
 
 @pytest.mark.timeout(600)

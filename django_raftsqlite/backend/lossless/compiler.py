@@ -12,6 +12,7 @@ from django.db.models.sql import InsertQuery
 from django.db.models.sql import compiler as django_compiler
 
 from .. import compiler as plain_compiler
+from ..cascades import FollowingChains
 from ..postgresql.containers import computed
 from ..postgresql.converters import read_computed
 from ..postgresql.expressions import decimals, types
@@ -217,5 +218,5 @@ class SQLUpdateCompiler(Updating, Translating, django_compiler.SQLUpdateCompiler
         return self._checked(self.assigning_sql, super().as_sql, assigned)
 
 
-class SQLDeleteCompiler(Translating, django_compiler.SQLDeleteCompiler):
+class SQLDeleteCompiler(FollowingChains, Translating, django_compiler.SQLDeleteCompiler):
     """The compiler of DELETE."""

@@ -17,6 +17,7 @@ from django.db.models.sql.where import WhereNode
 
 from ...core.common.properties import cached_property
 from .. import compiler as plain_compiler
+from ..cascades import FollowingChains
 from . import distinct, marks
 from .assignment import assigned, bound
 from .collation.queries import SortingByKeys
@@ -246,7 +247,7 @@ class SQLUpdateCompiler(Updating, _Writing, django_compiler.SQLUpdateCompiler):
             return sql, bound(params)
 
 
-class SQLDeleteCompiler(_Writing, django_compiler.SQLDeleteCompiler):
+class SQLDeleteCompiler(FollowingChains, _Writing, django_compiler.SQLDeleteCompiler):
     """The compiler of DELETE."""
 
     def as_sql(self) -> Any:  # type: ignore[override]

@@ -58,7 +58,12 @@ _BY_KIND: dict[str, type[Error]] = {
     "unsupported": NotSupportedError,
 }
 
+TOO_DEEP = "triggers nested too deep"
+"""The start of SQLite's message for too long a chain of triggers or cascades."""
+
 _LIMITS = {
+    TOO_DEEP: "SQLite follows at most 1,000 triggers or cascades in a row. Delete a longer chain of rows in parts, "
+    "from its end. In a ring of rows, first set one key to NULL",
     "too many terms in compound SELECT": "SQLite combines at most 500 queries. Join their filters with | instead",
     "too many columns": "SQLite allows 2,000 columns. Select fewer, with only() or values()",
     "at most 64 tables in a join": "use prefetch_related() for select_related(), or Exists() for chained filters",
