@@ -78,6 +78,11 @@ class DatabaseFeatures(SQLiteDatabaseFeatures):
                 "get_or_create.tests.UpdateOrCreateTransactionTests.test_creation_in_transaction",
                 "delete_regress.tests.DeleteLockingTest.test_concurrent_delete",
             }
+        if self.connection.compatibility == "postgresql":  # type: ignore[attr-defined]
+            skips["The test adds texts as numbers, which only SQLite does"] = {
+                "expressions.tests.IterableLookupInnerExpressionsTests."
+                "test_expressions_not_introduce_sql_injection_via_untrusted_string_inclusion",
+            }
         if django.VERSION >= (6, 0):
             skips["Each field's storage is made early, to see whether the machines share its folder"] = {
                 "file_storage.tests.StorageLazyObjectTests.test_lazy_object_is_not_evaluated_before_manual_access",
