@@ -7,11 +7,12 @@ import os
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import lru_cache, partial
-from itertools import chain
+from itertools import chain, count, groupby
+from operator import attrgetter, itemgetter
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
-from django.db import Error
+from django.db import Error, transaction
 from django.db.backends import utils
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.sqlite3.base import DatabaseWrapper as SQLiteDatabaseWrapper
@@ -33,9 +34,9 @@ from .backend.gateway.outbox import Outbox
 from .backend.introspection import DatabaseIntrospection
 from .backend.locking_subqueries import locks_in_subquery, unsupported, with_locked_rows
 from .backend.operations import DatabaseOperations
+from .backend.own_sql import is_own
 from .backend.placeholders import driver_style
 from .backend.postgresql.agreement import check_read, check_write
-from .backend.postgresql.raw.authors import is_raw
 from .backend.retrying import check_statement
 from .backend.schema import DatabaseSchemaEditor
 from .backend.web.shared_folders import guard_storages
@@ -111,8 +112,11 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
     behind: str | None = None
     """Why this node could not catch up before `migrate` read the applied migrations, or None if it could."""
 
+    own_statements: list[tuple[str, Any]] | None = None
+    """While a compiler or the schema editor runs SQL, that SQL with its parameters; see ``backend/own_sql.py``."""
+
     _fences: tuple[Any, ...] = ()  # the locks that this thread's writes require, as in Held.atomic()
-    _prepare_raw: Callable[..., Any] | None = None  # what the setup makes of a raw statement
+    _prepare: Callable[..., Any] | None = None  # what the setup makes of a site's own statement
     _own_editor = DatabaseSchemaEditor
     _has_begun = False  # whether it was atomic() that last turned autocommit off
     _changes_at_begin = 0
@@ -132,12 +136,12 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
     def _answer_as_postgresql(self) -> None:
         from .backend.postgresql import features, operations, schema  # noqa: PLC0415 - only for this alias
         from .backend.postgresql.expressions import text  # noqa: PLC0415
-        from .backend.postgresql.raw import entry  # noqa: PLC0415
+        from .backend.postgresql.reader.statements import prepare  # noqa: PLC0415
 
         self.compatibility = "postgresql"
         self.features_class = _combined(self.features_class, features.DatabaseFeatures)
         self.ops_class = _combined(self.ops_class, operations.DatabaseOperations)
-        self._prepare_raw = entry.statement
+        self._prepare = prepare
         self._own_editor = schema.DatabaseSchemaEditor
         self.SchemaEditorClass = _combined(self.SchemaEditorClass, self._own_editor)
         self.operators = text.Operators(self.operators)
@@ -427,13 +431,40 @@ class CursorWrapper(dbapi.Cursor):
 
     wrapper: DatabaseWrapper | None = None
     """Django's connection, whose setup the database must have."""
+    _fetched: Iterator[int] | None = None  # counts the rows of a site's SELECT
 
     def execute(self, query: str, params: Any = None) -> CursorWrapper:
         wrapper = self.wrapper
-        if wrapper is not None and wrapper._prepare_raw and is_raw():
-            prepared = wrapper._prepare_raw(query, wrapper, has_parameters=params is not None)
-            query = prepared.sql
-            params = prepared.parameters(params, wrapper)
+        if wrapper is None or wrapper._prepare is None or is_own(wrapper, query, params):
+            return self._execute(query, params)
+        prepared = wrapper._prepare(query, params, wrapper)
+        # On PostgreSQL, a statement outside of a transaction keeps its locks until it ends.
+        is_alone = prepared.locks_rows and wrapper.autocommit and not self.connection.in_transaction
+        with transaction.atomic(wrapper.alias) if is_alone else contextlib.nullcontext():
+            self._execute(prepared.sql, prepared.params)
+            if prepared.description is not None:
+                self._present_as_psycopg(prepared, fetches_all=is_alone)
+        return self
+
+    def _present_as_psycopg(self, prepared: Any, *, fetches_all: bool) -> None:
+        self.description = prepared.description
+        rows = prepared.converted(self._rows, self.wrapper)
+        self._fetched = count()
+        self._rows = map(itemgetter(0), zip(list(rows) if fetches_all else rows, self._fetched, strict=False))
+        if self.rowcount < 0:
+            del self.rowcount
+
+    @cached_property
+    def rowcount(self) -> int:  # type: ignore[override]
+        """The number of a SELECT's rows, as with psycopg. It fetches them all, and so is found only on demand."""
+        if self._fetched is None:
+            return -1
+        rest = list(self._rows)
+        self._rows = iter(rest)
+        return next(self._fetched)
+
+    def _execute(self, query: str, params: Any) -> CursorWrapper:
+        wrapper = self.wrapper
         check_statement(self.connection, query, params)
         check_write(wrapper, query)
         sql, values = driver_style(query, params)
@@ -449,10 +480,19 @@ class CursorWrapper(dbapi.Cursor):
 
     def executemany(self, query: str, param_list: Iterable[Any]) -> CursorWrapper:
         wrapper = self.wrapper
-        if wrapper is not None and wrapper._prepare_raw and is_raw():
-            prepared = wrapper._prepare_raw(query, wrapper, has_parameters=True)
-            query = prepared.sql
-            param_list = (prepared.parameters(params, wrapper) for params in param_list)
+        if wrapper is None or wrapper._prepare is None or is_own(wrapper, query, param_list):
+            return self._execute_many(query, param_list)
+        # Parameters of other types may need other SQL.
+        prepared = (wrapper._prepare(query, params, wrapper) for params in param_list)
+        rowcount = 0
+        for sql, same in groupby(prepared, attrgetter("sql")):
+            rowcount += self._execute_many(sql, (each.params for each in same)).rowcount
+        self._reset()
+        self.rowcount = rowcount
+        return self
+
+    def _execute_many(self, query: str, param_list: Iterable[Any]) -> CursorWrapper:
+        wrapper = self.wrapper
         if locks_in_subquery(self.connection, query):
             raise unsupported(query, "in a subquery of executemany()")
         check_write(wrapper, query)

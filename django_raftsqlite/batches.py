@@ -10,7 +10,7 @@ import inspect
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
@@ -72,10 +72,11 @@ def execute(
     Any statement for ``cursor.execute()`` works, but only a plain INSERT, UPDATE or DELETE fits in one request. A
     batch with a subquery, or for a table with triggers, keeps its place but runs as an ordinary transaction. Without
     ``atomic``, it then runs one statement at a time. After a timeout or an outage, the rest fail with Unavailable.
-    The results hold values as SQLite stores them.
+    The results hold values as SQLite stores them, or in the PostgreSQL setup as a cursor gives them.
     """
     connection: Any = connections[using]
-    asked = _asked(connection, _as_raw_sql(connection, statements))
+    prepared = _prepared(connection, statements)
+    asked = _asked(connection, statements if prepared is None else [each[:2] for each in prepared])
     _refuse_within_a_transaction(connection, "execute")
     if connection.in_atomic_block:
         answers = _run_in_test(connection, asked, atomic)
@@ -101,7 +102,11 @@ def execute(
     if atomic and isinstance(answers[-1], Exception):
         answers[-1].add_note(f"The whole batch was rolled back. The error is in statement {len(answers)}.")
         raise answers[-1]
-    return answers
+    return (
+        answers
+        if prepared is None
+        else [_as_psycopgs(*each, connection) for each in zip(answers, prepared, strict=False)]
+    )
 
 
 def send(
@@ -120,7 +125,10 @@ def send(
 
     Raises ProgrammingError for a statement that is not allowed in a batch, but never an error from the cluster.
     """
-    _Sent(using, atomic, timeout, failed, paced=True).send(_as_raw_sql(connections[using], statements))
+    prepared = _prepared(connections[using], statements)
+    _Sent(using, atomic, timeout, failed, paced=True).send(
+        statements if prepared is None else [each[:2] for each in prepared]
+    )
 
 
 @async_unsafe
@@ -132,17 +140,21 @@ def flush(*, using: str = DEFAULT_DB_ALIAS, timeout: float | None = None) -> boo
         return connection.in_atomic_block or _gateway(connection).batches.flush(timeout)
 
 
-def _as_raw_sql(connection: Any, statements: Sequence[Statement]) -> Sequence[Statement]:
-    """Return a project's statements as a cursor would run them, which differs in the PostgreSQL setup."""
-    prepare = getattr(connection, "_prepare_raw", None)
+def _prepared(connection: Any, statements: Sequence[Statement]) -> list[Any] | None:
+    """Return a project's statements as a cursor would run them, or None if the setup runs them as they are."""
+    prepare = getattr(connection, "_prepare", None)
     if prepare is None or isinstance(statements, str):
-        return statements
-    found: list[Statement] = []
-    for each in statements:
-        sql, parameters = (each, None) if isinstance(each, str) else (each[0], each[1])
-        prepared = prepare(sql, connection, has_parameters=parameters is not None)
-        found.append((prepared.sql, prepared.parameters(parameters, connection)))
-    return found
+        return None
+    return [
+        prepare(each, None, connection) if isinstance(each, str) else prepare(*each[:2], connection)
+        for each in statements
+    ]
+
+
+def _as_psycopgs(answer: Answer, prepared: Any, connection: Any) -> Answer:
+    if isinstance(answer, Exception) or prepared.description is None:
+        return answer
+    return replace(answer, rows=list(prepared.converted(answer.rows, connection)))
 
 
 def _asked(connection: Any, statements: Sequence[Statement]) -> list[tuple[str, Any]]:

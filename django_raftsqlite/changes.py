@@ -23,6 +23,7 @@ from .backend.gateway import Gateway, gateway
 from .backend.gateway.connections import fenced, has_node, require_node
 from .backend.migrating import watches
 from .backend.migrating.watches import CHANGES, NEWEST, POSITIONS, WATCHED, Watched, from_json, table_of
+from .backend.own_sql import own_cursor
 from .core.common.clock import monotonic
 from .core.common.interruptions import is_interruption
 from .core.common.waiting import pause_before
@@ -242,7 +243,7 @@ class _Consumer:
             raise
 
     def _reset(self) -> None:
-        with connections[self._using].cursor() as cursor:
+        with own_cursor(connections[self._using]) as cursor:
             cursor.execute(f"DELETE FROM {POSITIONS} WHERE name = %s", [self._name])
 
     def _wait(self, index: int) -> None:
@@ -304,7 +305,7 @@ class _Consumer:
         insert = f"INSERT OR IGNORE INTO {POSITIONS} (tables, lineage, id, name) VALUES (%s, %s, %s, %s)"
         update = f"UPDATE {POSITIONS} SET tables = %s, lineage = %s, id = %s WHERE name = %s"
         connection = connections[self._using]
-        with fenced(connection, held._held), connection.cursor() as cursor:
+        with fenced(connection, held._held), own_cursor(connection) as cursor:
             cursor.execute(update if position.tables else insert, [*position, self._name])
 
     def _retrying(self, step: Callable[[], T]) -> T:

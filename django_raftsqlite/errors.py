@@ -17,10 +17,11 @@ Each class also inherits from the driver's class of the same name in :mod:`~.exc
 
 from __future__ import annotations
 
+import re
 from types import TracebackType
 from typing import Any
 
-from django.db.utils import DatabaseErrorWrapper, Error, NotSupportedError, OperationalError
+from django.db.utils import DatabaseErrorWrapper, Error, NotSupportedError, OperationalError, ProgrammingError
 
 from .core import exceptions
 from .core.sqlite.errors import MISSING_COLLATION
@@ -104,7 +105,7 @@ class ErrorWrapper(DatabaseErrorWrapper):
         if exc_type is None or issubclass(exc_type, Error):  # an inner wrapper has already translated it
             return
         if exc_type is exceptions.OperationalError and getattr(self.wrapper, "compatibility", None) == "postgresql":
-            _refuse_unknown_collation(exc_value)
+            _raise_as_postgresql(exc_value)
         django_class = next(filter(None, map(DJANGO_CLASS.get, exc_type.__mro__)), None)
         if django_class is None or exc_value is None:
             super().__exit__(exc_type, exc_value, traceback)
@@ -116,10 +117,22 @@ class ErrorWrapper(DatabaseErrorWrapper):
         raise error.with_traceback(traceback) from exc_value
 
 
-def _refuse_unknown_collation(error: BaseException | None) -> None:
+_ABOUT_TEXT = re.compile(
+    r"no such (table|column|function|index|view|window)|(misuse of|aggregate functions are not|ambiguous column name)"
+    r"|near \".*\": syntax error|unrecognized token|incomplete input|wrong number of arguments|duplicate column name"
+    r"|table .* has no column named|(table|index|view) .* already exists|ON CONFLICT clause does not match",
+    re.DOTALL,
+)
+"""The beginnings of SQLite's messages for which PostgreSQL raises ProgrammingError. They all have one error code."""
+
+
+def _raise_as_postgresql(error: BaseException | None) -> None:
+    """Raise the class that PostgreSQL has for one of SQLite's errors, if that is not OperationalError."""
+    if getattr(error, "sqlite_errorname", None) == "SQLITE_ERROR" and _ABOUT_TEXT.match(str(error)):
+        raise ProgrammingError(str(error)) from error
     if str(error).startswith(MISSING_COLLATION):
         raise NotSupportedError(
             f"The collation {str(error).removeprefix(MISSING_COLLATION)!r} is not supported here. docs/postgresql.md "
-            "lists those for Collate() and db_collation in the PostgreSQL setup. Raw SQL has only SQLite's: write "
-            'COLLATE BINARY for "C" or "POSIX". To register another one on every node, use OPTIONS["functions"].'
+            "lists those for Collate() and db_collation in the PostgreSQL setup. "
+            'To register another one on every node, use OPTIONS["functions"].'
         ) from error

@@ -22,13 +22,14 @@ from datetime import timedelta
 from itertools import islice
 from typing import Any, Final, NamedTuple, TypeVar
 
-from django.db import DEFAULT_DB_ALIAS, DataError, Error, OperationalError, connections, transaction
+from django.db import DEFAULT_DB_ALIAS, DatabaseError, DataError, Error, connections, transaction
 
 from . import batches
 from .backend.configuration import TEST
 from .backend.consistency import reads
 from .backend.gateway import Gateway, OwnTable
 from .backend.gateway.connections import in_tests, knows_entry_time
+from .backend.own_sql import own_cursor
 
 __all__ = [
     "AT_ONCE",
@@ -244,10 +245,10 @@ class Namespace:
 
     def _run(self, sql: str, values: Mapping[str, Any], *, creates: bool = False) -> tuple[int, list[Any]]:
         """Return a statement's row count and rows. Without the table, there are none, unless it ``creates`` that."""
-        with connections[self.using].cursor() as cursor:
+        with own_cursor(connections[self.using]) as cursor:
             try:
                 cursor.execute(sql, {"namespace": self.name, **values})
-            except OperationalError as error:
+            except DatabaseError as error:
                 if not _TABLE.is_missing(error):
                     raise
                 if not creates:

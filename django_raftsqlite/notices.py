@@ -25,6 +25,7 @@ from django.db import DEFAULT_DB_ALIAS, connections
 
 from .backend.gateway import Gateway, OwnTable, SQLiteConnection, gateway
 from .backend.gateway.connections import send_after_commit
+from .backend.own_sql import own_cursor
 from .core.common.clock import monotonic
 from .core.common.interruptions import Event
 from .core.common.shortages import outlives_shortages, start_thread
@@ -81,7 +82,7 @@ def notify(channel: str, payload: Any = None, *, using: str = DEFAULT_DB_ALIAS) 
             "table, and send its key"
         )
     newest = _newest(using).number
-    with connections[using].cursor() as cursor:
+    with own_cursor(connections[using]) as cursor:
         if newest == 0 and not _TABLE.exists(cursor):
             _TABLE.create(cursor)
         # The notice comes last: an error after it would make the caller send it twice.
@@ -96,7 +97,7 @@ def notify(channel: str, payload: Any = None, *, using: str = DEFAULT_DB_ALIAS) 
 
 
 def _delete_old(using: str, newest: int) -> None:
-    with connections[using].cursor() as cursor:
+    with own_cursor(connections[using]) as cursor:
         cursor.execute("DELETE FROM raftsqlite_notices WHERE id <= %s", [newest - MOST_KEPT])
 
 

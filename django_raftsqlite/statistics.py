@@ -10,6 +10,7 @@ import apsw
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
 from .backend.gateway import gateway
+from .backend.own_sql import own_cursor
 from .core.sqlite import service_tables
 from .core.sqlite.tables import PREFIX
 from .core.sqlite.text import quoted
@@ -45,7 +46,7 @@ def analyze(alias: str = DEFAULT_DB_ALIAS) -> list[str]:
             found = [_table(reader, name, _count(reader, name)) for name in _names(reader)]
     misleading = [table.name for table in found if table.is_misleading]
     tables = [table.name for table in found if (table.is_usual if misleading else table.is_outdated)]
-    with connection.cursor() as cursor:
+    with own_cursor(connection) as cursor:
         if misleading:
             _remove_statistics(alias)
             logger.info("removed the statistics of these small tables of %s: %s", alias, ", ".join(misleading))
@@ -68,7 +69,7 @@ def outdated_tables(reader: Any) -> list[str]:
 
 def _remove_statistics(alias: str) -> None:
     """Remove all statistics. The log takes no write to their rows, since connections would not notice it."""
-    with transaction.atomic(alias), connections[alias].cursor() as cursor:
+    with transaction.atomic(alias), own_cursor(connections[alias]) as cursor:
         cursor.execute("DROP TABLE IF EXISTS main.sqlite_stat1")
         cursor.execute("DROP TABLE IF EXISTS main.sqlite_stat4")
         cursor.execute("ANALYZE main.sqlite_schema")  # this only makes all connections read the statistics again

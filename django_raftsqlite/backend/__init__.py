@@ -9,7 +9,7 @@
 - ``consistency`` has the read levels, ``tokens`` the sessions' tokens, and ``retrying`` repeats a transaction.
 - ``locking_subqueries`` takes the row locks that a write's subquery asks for.
 - ``cascades`` deletes the chains of rows that are too long for SQLite's own cascade.
-- ``raw_refusal`` has the error for raw SQL that SQLite would compute in another way, and the comment that allows it.
+- ``own_sql`` tells SQL that was written for SQLite from a site's SQL, which the PostgreSQL setup reads.
 - ``cached_tables`` finds the writes of batches and of the HTTP API that django-cachalot would miss.
 - ``gateway`` is the services' only way to the core.
 """

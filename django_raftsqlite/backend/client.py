@@ -18,6 +18,7 @@ from django.db import OperationalError
 from django.db.backends.base.client import BaseDatabaseClient
 
 from ..core.sqlite.determinism.connections import open_reader
+from .own_sql import own_cursor
 
 __all__ = ["DatabaseClient"]
 
@@ -65,7 +66,7 @@ class DatabaseClient(BaseDatabaseClient):
 
     def _await_read_level(self) -> None:
         try:
-            with self.connection.cursor() as cursor:
+            with own_cursor(self.connection) as cursor:
                 cursor.execute("SELECT 1")
         except OperationalError as error:
             raise OperationalError(

@@ -22,6 +22,7 @@ from ..core.sqlite.sql.selects import locking_options
 from .functions import long_decimals
 from .functions.decimals import STORED_DIGITS
 from .migrating.watches import EXISTS, POSITIONS
+from .own_sql import own_cursor
 from .postgresql.library_compilers import extend_to_libraries
 from .postgresql.marker import look_up
 
@@ -98,7 +99,7 @@ class DatabaseOperations(SQLiteDatabaseOperations):
         # Django matches a regular expression against each table's definition, which takes a process of its own here.
         @lru_cache(maxsize=512)
         def with_children(table: str) -> list[str]:
-            with self.connection.cursor() as cursor:
+            with own_cursor(self.connection) as cursor:
                 return [name for (name,) in cursor.execute(_WITH_CHILDREN, [table]).fetchall()]
 
         return with_children

@@ -17,7 +17,7 @@ from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import SuspiciousFileOperation
 from django.core.files.storage import storages
-from django.db import DEFAULT_DB_ALIAS, OperationalError, connections, models, router
+from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections, models, router
 from django.db.backends.utils import strip_quotes
 from django.utils.module_loading import import_string
 
@@ -155,7 +155,7 @@ def names_in_rows(database: str, using: str) -> Iterator[str]:
         names = model._base_manager.using(using).order_by().values_list(column.attname, flat=True)
         try:
             yield from _clean(names.iterator())
-        except OperationalError as error:
+        except DatabaseError as error:
             if "no such " not in str(error):  # the restored tables may be older than the models
                 raise
 

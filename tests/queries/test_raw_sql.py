@@ -19,7 +19,6 @@ from django.db.models.expressions import RawSQL
 from django.db.transaction import TransactionManagementError
 
 from django_raftsqlite import batches
-from django_raftsqlite.backend.postgresql.raw import entry, functions
 from tests.support.seeds import choose_seed
 
 from .databases import Databases, as_default, rolled_back
@@ -237,24 +236,6 @@ def test_a_number_without_a_result_is_an_error(databases: Databases, value: str,
     assert databases.same(lambda: sql(f"SELECT {value} FROM gauge", params)).text == "raises DataError"
 
 
-@pytest.mark.parametrize(
-    "text",
-    [
-        "SELECT id + 1, n * 2, count(*) FROM deal WHERE n > %s - 1 GROUP BY id",
-        'SELECT "id", "deal"."n" AS "x" FROM "deal" WHERE "code" = %s ORDER BY "id"',
-        "WITH RECURSIVE s (depth) AS (SELECT 0 UNION ALL SELECT depth + 1 FROM s WHERE depth < 3) SELECT * FROM s",
-        "SELECT DISTINCT id, facts FROM gauge",
-        "SELECT DISTINCT g.* FROM gauge g, tally",
-        "SELECT facts FROM gauge UNION ALL SELECT facts FROM deal",
-        "UPDATE tally SET n = n + 1",
-        "CREATE TABLE IF NOT EXISTS log (id integer REFERENCES exp (id))",
-        "CREATE INDEX names ON log (id)",
-    ],
-)
-def test_everyday_sql_runs_as_it_is_written(databases: Databases, text: str) -> None:
-    assert entry.statement(text, databases.here, has_parameters=True).sql == text
-
-
 def test_sqlites_own_placeholders_stay_whole(databases: Databases) -> None:
     with as_default(databases.here):
         assert sql("SELECT big * ?1 / ?1 FROM gauge WHERE id = 3", [2]) == [(-3,)]
@@ -266,16 +247,6 @@ def test_a_quoted_name_is_never_a_string(databases: Databases) -> None:
         theirs, ours = databases.answers(lambda way=way: way('code = "zoe"', []))
         assert "does not exist" in str(theirs.error)
         assert "no such column: zoe" in str(ours.error)
-
-
-def test_each_function_that_both_databases_have_is_marked(databases: Databases) -> None:
-    with as_default(databases.postgresql):
-        theirs = {name for (name,) in sql("SELECT proname FROM pg_proc")}
-    with as_default(databases.here):
-        ours = {name.lower() for (name,) in sql("SELECT name FROM pragma_function_list")}
-    typed = functions.STATISTICS | functions.ROUNDING | functions.PASSING_ON | functions.OF_FIRST
-    marked = typed.union(functions.RESULTS, functions.UNRELATED, functions.REFUSED)
-    assert theirs & ours - marked == {"string_to_array"}  # its type is its own
 
 
 @pytest.mark.parametrize("zone", ["UTC", "Asia/Tokyo"])

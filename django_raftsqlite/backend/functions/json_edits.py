@@ -113,6 +113,7 @@ def _expect(text: str, kind: str) -> str:
 
 
 FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
+    ("pg3_array_flat", 1): strict(lambda text: arrays.dump(arrays.flattened(text)) if text[1:2] == "[" else text),
     ("pg3_json_key", 2): strict(_key),
     ("pg3_json_path", 2): strict(_path),
     ("pg3_json_concat", 2): strict(_concat),

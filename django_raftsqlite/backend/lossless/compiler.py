@@ -13,6 +13,7 @@ from django.db.models.sql import compiler as django_compiler
 
 from .. import compiler as plain_compiler
 from ..cascades import FollowingChains
+from ..own_sql import running_own
 from ..postgresql.containers import computed
 from ..postgresql.converters import read_computed
 from ..postgresql.expressions import decimals, types
@@ -220,3 +221,7 @@ class SQLUpdateCompiler(Updating, Translating, django_compiler.SQLUpdateCompiler
 
 class SQLDeleteCompiler(FollowingChains, Translating, django_compiler.SQLDeleteCompiler):
     """The compiler of DELETE."""
+
+    def execute_sql(self, *args: Any, **kwargs: Any) -> Any:
+        with running_own(self.connection):  # in a migration, only the ORM's DELETE has the foreign keys' actions
+            return super().execute_sql(*args, **kwargs)

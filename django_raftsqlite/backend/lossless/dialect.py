@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from ..postgresql.expressions.dialects import Dialect
 from .decimals import exact_form
@@ -16,4 +16,11 @@ _EVEN_COUNT: Final = (
     f"pg1_number(pg1_number({{0}}) * {{1}}), {{0}} * {{1}}) {_TO_EVEN})"
 )
 
-SQLITE: Final = Dialect("On this database", retyped, _EVEN_COUNT, exact_form)
+
+def _formula_of(node: Any) -> Any:
+    from ..postgresql.reader.arithmetic import arithmetic_of  # noqa: PLC0415 - most sites have no such node
+
+    return arithmetic_of(node)
+
+
+SQLITE: Final = Dialect("On this database", retyped, _EVEN_COUNT, exact_form, _formula_of)

@@ -62,11 +62,11 @@ def is_refusal(error: BaseException) -> bool:
 
 def is_foreign(error: BaseException) -> bool:
     """Return whether an error is about a statement's text or the types of its parameters, and not about the data."""
+    if is_refusal(error) or getattr(error, "is_about_text", False):
+        return True
     if isinstance(error, ProgrammingError):
         return str(error).startswith(("You can only execute one", "Error binding", "Incorrect number of bindings"))
-    return is_refusal(error) or (
-        isinstance(error, NotSupportedError) and str(error).startswith("There is no function")
-    )
+    return isinstance(error, NotSupportedError) and str(error).startswith("There is no function")
 
 
 def callers() -> list[FrameType]:

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
-from django.db import NotSupportedError, OperationalError
+from django.db import DatabaseError, NotSupportedError
 
 from ...core.sqlite.sql.create_table import Clause
 from ...core.sqlite.text import folded, quoted, tokens, without_comments
@@ -31,11 +31,11 @@ def dropping_columns(editor: Any, execute: Callable[..., Any], sql: str, params:
     """Wrap a migration's statement, so that a DROP COLUMN which SQLite refuses takes along what is in its way."""
     try:
         return execute(sql, params, *others)
-    except OperationalError as error:
+    except DatabaseError as error:
         found = re.fullmatch(_ALTER, without_comments(sql).strip("; ")) if is_refusal(error) else None
         if found is None or not (table := read_table(editor, next(tokens(found[1])).name)).clauses:
             raise
-    with savepoint(editor):
+    with savepoint(editor), editor.own_sql():
         for if_exists, name, cascade in re.findall(_DROP, found[2], re.IGNORECASE):
             column = folded(next(tokens(name)).name)
             if cascade:
@@ -105,7 +105,7 @@ def drop_views(editor: Any, table: str) -> None:
     for view in (part.name for part in views_of(editor, table) if part.kind == "view"):
         try:
             editor.look_up(f"SELECT 1 FROM {quoted(view)} LIMIT 0")
-        except OperationalError as error:
+        except DatabaseError as error:
             if not is_refusal(error):
                 raise
             editor.execute(f"DROP VIEW {quoted(view)}", None)

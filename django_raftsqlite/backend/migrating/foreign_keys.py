@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from itertools import islice
-from traceback import extract_stack
 from typing import Any
 
 from ...core.driver.errors import borrowed
 from ...core.sqlite.service_tables import DERIVED, NOT_DERIVED
 from ...core.sqlite.text import DML, Token, folded, outer_tokens, quoted, target_table, tokens, traits
 from ...dbapi import Connection
+from ..own_sql import is_own, running_own
 from .stored import savepoint
 
 _REFERENCES = """
@@ -113,22 +113,34 @@ def cascading(editor: Any, execute: Callable[..., Any], sql: str, *others: Any) 
     """
     table = target_table(sql) if traits(sql).verb == "DELETE" else ""
     actions = table and editor.look_up(_ACTIONS, table)
-    if not actions or not (editor.skips_foreign_sql or "execute_sql" in {each.name for each in extract_stack()}):
-        return execute(sql, *others)  # raw SQL that was written for SQLite may rely on having no actions
     params, many, context = others
-    places = {token.text.upper(): start for start, token in outer_tokens(sql)}
-    end = min(places.get(word, len(sql)) for word in ("ORDER", "LIMIT", ";"))
-    is_returning = "RETURNING" in places
+    connection = editor.connection
+    is_the_orms = is_own(connection, sql, params)
+    if not actions or not (editor.skips_foreign_sql or is_the_orms):
+        return execute(sql, *others)  # raw SQL that was written for SQLite may rely on having no actions
     cursor = context["cursor"].cursor
-    with_keys = f"{sql[:end]}\n{',' if is_returning else 'RETURNING'} {_keys(actions)} {sql[end:]}"
-    with savepoint(editor), editor.connection.wrap_database_errors:
-        editor.connection.connection.keep_turn()
-        rows = [row for each in (params if many else [params]) for row in cursor.execute(with_keys, each)]
+    rows = []
+    prepared = None
+    with savepoint(editor), connection.wrap_database_errors:
+        connection.connection.keep_turn()
+        for each in params if many else [params]:
+            prepared = None if is_the_orms else connection._prepare(sql, each, connection)
+            text, values = (sql, each) if prepared is None else prepared[:2]
+            with running_own(connection):
+                rows += cursor.execute(_with_keys(text, actions), values)
         _act(editor, actions, [row[-len(actions) :] for row in rows])
     cursor.rowcount = len(rows)
     cursor.description = (cursor.description or ())[: -len(actions)] or None
-    cursor._rows = (row[: -len(actions)] for row in rows if is_returning)
+    own_rows = [row[: -len(actions)] for row in rows if cursor.description]
+    cursor._rows = iter(own_rows) if prepared is None else prepared.converted(own_rows, connection)
     return cursor
+
+
+def _with_keys(sql: str, actions: list[Any]) -> str:
+    """Return a DELETE that also returns the key of each row, once for each action."""
+    places = {token.text.upper(): start for start, token in outer_tokens(sql)}
+    end = min(places.get(word, len(sql)) for word in ("ORDER", "LIMIT", ";"))
+    return f"{sql[:end]}\n{',' if 'RETURNING' in places else 'RETURNING'} {_keys(actions)} {sql[end:]}"
 
 
 def _act(editor: Any, actions: list[Any], deleted: list[Any]) -> None:

@@ -12,10 +12,11 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
-from django.db import OperationalError
+from django.db import DatabaseError
 
 from ...core.sqlite.text import folded, without_comments
-from .advice import is_refusal
+from ..own_sql import running_own
+from .advice import is_foreign
 
 _NAME = r'(?:public\.)?"?([\w$]+)"?'
 _NAME_LENGTH = 63
@@ -34,9 +35,9 @@ def with_sequences(editor: Any, execute: Callable[..., Any], sql: str, params: A
     """Wrap a migration's statement. It is translated only if SQLite does not understand it."""
     try:
         return execute(sql, params, *others)
-    except OperationalError as error:
+    except DatabaseError as error:
         many, _ = others
-        if not is_refusal(error) or many or not re.search("(?i)_seq|restart|setval", sql):
+        if not is_foreign(error) or many or not re.search("(?i)_seq|restart|setval", sql):
             raise
         if isinstance(params, Mapping):
             sql %= {name: editor.quote_value(value) for name, value in params.items()}
@@ -45,7 +46,8 @@ def with_sequences(editor: Any, execute: Callable[..., Any], sql: str, params: A
         with suppress(_NoSequence):
             with editor.one_transaction():
                 answer = _run(editor, without_comments(sql).strip("; "))
-            return execute(answer, None, *others)
+            with running_own(editor.connection, answer):
+                return execute(answer, None, *others)
         raise
 
 

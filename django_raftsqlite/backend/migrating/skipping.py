@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from contextvars import ContextVar
-from itertools import pairwise, takewhile
+from itertools import pairwise
 from typing import Any, NamedTuple
 
 import sqlparse
@@ -17,8 +17,7 @@ from django.db.migrations import Migration
 from django.db.models.query import RawModelIterable
 
 from ...core.sqlite.text import is_blank, outer_tokens, quoted, shortened, tokens, traits, without_comments
-from ...core.sqlite.text import statements as statements_of
-from ..raw_refusal import RefusedSql
+from ..own_sql import is_own, running_own
 from .advice import OPTION, callers, inform, is_foreign, migration_in, warn
 
 _KINDS = {
@@ -83,17 +82,19 @@ class Skipper:
         editor = self._editor
         try:
             return execute(sql, params, many, context)
-        except RefusedSql:
-            # A new database has no rows to get wrong. The option does not apply, since SQLite could run the SQL.
-            if len(list(statements_of(sql))) > 1 or not self._is_idle(sql, context):
-                raise
-            return None
         except Error as error:
-            if not is_foreign(error) or (migration := self._author()) is None:
+            is_migrations = is_foreign(error) and not is_own(editor.connection, sql, params)
+            migration = next(filter(None, map(migration_in, callers())), None) if is_migrations else None
+            if migration is None:
                 raise
             statements = [each for each in sqlparse.split(sql) if not is_blank(each)]
             if len(statements) == 1 or params:
-                skipped = Skipped(migration, sql, str(error), len(statements) == 1 and self._is_idle(sql, context))
+                skipped = Skipped(
+                    migration,
+                    sql,
+                    getattr(error, "reason", str(error)),
+                    len(statements) == 1 and self._is_idle(sql, context),
+                )
                 if not self._skips(skipped, context):
                     raise
                 return None
@@ -101,14 +102,6 @@ class Skipper:
             for statement in statements:
                 self._run(execute, statement, params, many, context)
         return None
-
-    def _author(self) -> Migration | None:
-        """Return the migration whose own SQL is running, or None if it is the editor's, or no migration's."""
-        frames = callers()
-        inner = list(takewhile(lambda frame: migration_in(frame) is None, frames))
-        if any(each.f_locals.get("self") is self._editor and each.f_code.co_name != "execute" for each in inner):
-            return None
-        return migration_in(frames[len(inner)]) if len(inner) < len(frames) else None
 
     def _is_idle(self, sql: str, context: Any) -> bool:
         """Return whether a statement only updates or deletes rows of an empty table."""
@@ -120,7 +113,7 @@ class Skipper:
         table = found[1].strip('"')
         if not editor.look_up(_IS_TABLE, table):
             return False
-        with editor.one_transaction(), editor.connection.wrap_database_errors:
+        with editor.one_transaction(), editor.connection.wrap_database_errors, running_own(editor.connection):
             # This write waits for all earlier ones, and gives the caller's cursor a count of 0.
             context["cursor"].cursor.execute(f"DELETE FROM {quoted(table)} WHERE 0")
             return not editor.look_up(f"SELECT 1 FROM {quoted(table)} LIMIT 1")
@@ -141,7 +134,7 @@ class Skipper:
         else:
             return False
         if not skipped.of_empty_table:
-            with connection.wrap_database_errors:
+            with connection.wrap_database_errors, running_own(connection):
                 context["cursor"].cursor.execute(_no_rows())
         return True
 

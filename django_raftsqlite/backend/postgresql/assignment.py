@@ -25,7 +25,7 @@ from ..functions.numbers import in_range
 from .containers import is_array, is_container, stored
 from .expressions import casts, containers, decimals, long_columns, quick_decimals, search, types, wide_decimals
 from .expressions.rewriting import may_rewrite, walk
-from .expressions.sql import Rewritten, call, fill, ordinary, refusal, used_for
+from .expressions.sql import Rewritten, call, fill, ordinary, refusal
 from .translations import Sql
 
 _SCALARS: Final = frozenset((str, int, Decimal))
@@ -105,10 +105,11 @@ def assigned_expression(field: Any, expression: Any) -> Any:
         return containers.as_container(expression, column)
     if target.kind == "other":
         return expression
+    expression = types.formula_of(expression) or expression
     is_text = type(expression) is models.Value and isinstance(expression.value, str)
     if is_text and target.kind in {"duration", "inet", "binary"}:
         expression = _parsed(expression.value, column)
-    expression = containers.as_scalar(used_for(expression, field, is_assigned=True), column)
+    expression = containers.as_scalar(expression, column)
 
     def write(node: Any, compiler: Any) -> Sql:
         if target.kind == "numeric":

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from django.core.exceptions import EmptyResultSet
@@ -20,11 +21,12 @@ from .. import compiler as plain_compiler
 from ..cascades import FollowingChains
 from . import distinct, marks
 from .assignment import assigned, bound
+from .authoring import Authoring
 from .collation.queries import SortingByKeys
 from .containers import is_array
 from .expressions import types
 from .expressions.by_value import GroupingByValue
-from .expressions.calls import djangos_field
+from .expressions.formulas import djangos_field, reader
 from .expressions.memo import memo, with_memo
 from .expressions.sql import fill
 from .expressions.wide_decimals import as_written
@@ -32,6 +34,7 @@ from .grouping import GroupingByKeys, source_of_extremes
 from .guards import guarded, in_safe_order, sealed
 from .index_terms import with_index_terms
 from .inverted.narrowing import Narrowing
+from .reader.own_expressions import reading_within
 from .semi_joins import with_semi_joins
 from .shared_compilers import AggregatingExactly, KnowingForms, SelectingExactly, Updating
 from .shortcuts import Shortcut
@@ -41,7 +44,7 @@ _EQUALITIES = frozenset((Exact, IntegerFieldExact, RelatedExact))
 _AS_IN_DJANGO = frozenset((Col, BaseTable))
 
 
-class Translating(KnowingForms, Narrowing, plain_compiler.WithinLimits):
+class Translating(KnowingForms, Authoring, Narrowing, plain_compiler.WithinLimits):
     """The part that all compilers share."""
 
     query: Any
@@ -55,8 +58,8 @@ class Translating(KnowingForms, Narrowing, plain_compiler.WithinLimits):
             return self._equality(node)
         if type(node) is WhereNode and _has_plain_equalities(node):
             return super().compile(node)
-        if memo.get() is None:
-            return with_memo(Translating.compile, self, node)
+        if memo.get() is None or reader.get() is None:
+            return reading_within(self, with_memo, Translating.compile, self, node)
         if isinstance(node, WhereNode) and (node is self.query.where or node is getattr(self, "where", None)):
             node = guarded(node, self)
             if not isinstance(self, _Writing):
@@ -68,8 +71,15 @@ class Translating(KnowingForms, Narrowing, plain_compiler.WithinLimits):
             node = in_safe_order(node)
         for translation in marks.translations(node, self):
             if (found := translation(node, self)) is not None:
+                self.note_translation(translation)
                 return found[0], plain_compiler.Parameters(found[1])
         return super().compile(node)
+
+    def _bound(self, as_sql: Callable[..., Sql], *arguments: Any) -> Sql:
+        """Return the result of ``as_sql``, with the parameters that SQLite takes."""
+        with self.connection.wrap_database_errors:
+            sql, params = as_sql(*arguments)
+            return sql, bound(params)
 
     def _equality(self, node: Any) -> Any:
         """Return Django's SQL for a column that equals a value, without copying the column as Django does."""
@@ -82,6 +92,11 @@ class Translating(KnowingForms, Narrowing, plain_compiler.WithinLimits):
         return f"{column} = {value}", plain_compiler.Parameters(params)
 
     def get_converters(self, expressions: Any) -> Any:
+        if all(type(each) is Col or each is None for each in expressions):
+            return super().get_converters(expressions)
+        return reading_within(self, self._converters_of_computed, expressions)
+
+    def _converters_of_computed(self, expressions: Any) -> Any:
         converters = super().get_converters(expressions)
         for place, (_, node) in converters.items():
             if isinstance(djangos_field(node), DurationField) and types.type_of(node) == types.FLOAT:
@@ -126,18 +141,18 @@ class SQLCompiler(
     extremes_from: Sql | None = None
 
     def as_sql(self, with_limits: bool = True, with_col_aliases: bool = False) -> Any:
-        return self.cheapest(lambda: self._select(with_limits, with_col_aliases))
+        return self.authored(self.cheapest, lambda: self._select(with_limits, with_col_aliases))
 
     def _select(self, with_limits: bool, with_col_aliases: bool) -> Any:
         query = self.query
         # Django puts a filter on a window around a copy of the query, and then that copy comes here.
         if query.distinct_fields and not (self.numbers_rows or query.combinator or query.where.contains_over_clause):
             return distinct.first_of_each_group(self, self._select, with_limits=with_limits)
-        with self.connection.wrap_database_errors:
-            sql, params = super().as_sql(with_limits, with_col_aliases)
-            return sql, bound(params)
+        return self._bound(super().as_sql, with_limits, with_col_aliases)
 
     def pre_sql_setup(self, with_col_aliases: bool = False) -> Any:
+        if reader.get() is None:  # a library calls this before as_sql()
+            return reading_within(self, self.pre_sql_setup, with_col_aliases)
         self.extremes_from = None
         extra_select, order_by, group_by = super().pre_sql_setup(with_col_aliases)
         if self.numbers_rows:
@@ -191,9 +206,7 @@ class SQLAggregateCompiler(AggregatingExactly, Translating, django_compiler.SQLA
     """The compiler of an aggregate over a subquery."""
 
     def as_sql(self) -> Any:  # type: ignore[override]
-        with self.connection.wrap_database_errors:
-            sql, params = super().as_sql()
-            return sql, bound(params)
+        return self.authored(self._bound, super().as_sql)
 
 
 class _Writing(Translating):
@@ -229,7 +242,7 @@ class SQLInsertCompiler(_Writing, plain_compiler.InsertingPlainRows):
     def as_sql(self) -> Any:  # type: ignore[override]
         self.__dict__.pop("_unique_values", None)
         with self.connection.wrap_database_errors:
-            statements = [(sql, bound(params)) for sql, params in super().as_sql()]
+            statements = [self.claimed(sql, bound(params)) for sql, params in reading_within(self, super().as_sql)]
         if self.query.on_conflict:
             rows = zip(*self._unique_values.values(), strict=False)
             keys = [row for row in rows if all(isinstance(each, str | int | float | bytes) for each in row)]
@@ -242,15 +255,11 @@ class SQLUpdateCompiler(Updating, _Writing, django_compiler.SQLUpdateCompiler):
     """The compiler of UPDATE."""
 
     def as_sql(self) -> Any:  # type: ignore[override]
-        with self.connection.wrap_database_errors:
-            sql, params = self.assigning_sql(super().as_sql, assigned)
-            return sql, bound(params)
+        return self.authored(self._bound, self.assigning_sql, super().as_sql, assigned)
 
 
 class SQLDeleteCompiler(FollowingChains, _Writing, django_compiler.SQLDeleteCompiler):
     """The compiler of DELETE."""
 
     def as_sql(self) -> Any:  # type: ignore[override]
-        with self.connection.wrap_database_errors:
-            sql, params = super().as_sql()
-            return sql, bound(params)
+        return self.authored(self._bound, super().as_sql)

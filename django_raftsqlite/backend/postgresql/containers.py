@@ -18,7 +18,7 @@ from ...core import exceptions
 from ...core.common.interruptions import suppress
 from ..functions import arrays
 from ..functions import json as jsonb
-from .expressions.calls import djangos_field
+from .expressions.formulas import djangos_field
 from .expressions.memo import memoized
 from .expressions.types import (
     MOMENTS,
@@ -37,6 +37,14 @@ _MOST_DIGITS: Final = 1000
 """The largest precision that a `numeric` may declare."""
 
 
+class ArrayType(Field):  # type: ignore[type-arg]
+    """The type of an array in a site's own SQL. Unlike ArrayField, it needs no psycopg."""
+
+    def __init__(self, base_field: Any) -> None:
+        super().__init__()
+        self.base_field = base_field
+
+
 def computed(function: Callable[..., Any], *arguments: Any) -> Any:
     """Call the implementation of an SQL function outside of SQL, and raise its DataError as Django's."""
     try:
@@ -48,8 +56,9 @@ def computed(function: Callable[..., Any], *arguments: Any) -> Any:
 def field_of(expression: Any) -> Any:
     """Return the field that defines the type of an expression's values, or None if Django cannot tell."""
     field = declared_field(expression)
-    # Django may have inferred these from the argument of a call such as cardinality() or date_part().
-    if type(expression) is not Col and (is_container(field) or isinstance(field, DurationField)):
+    # Django may have taken these from a site's own SQL, such as a call of cardinality() or date_part().
+    may_be_wrong = is_container(field) or isinstance(field, DurationField) or type(field) is Field
+    if type(expression) is not Col and may_be_wrong:
         field = declared_field(_origin(expression))
     return column_field(field) if isinstance(field, Field) else None
 
@@ -67,7 +76,7 @@ def is_json(field: Any) -> bool:
 
 def is_array(field: Any) -> bool:
     module = sys.modules.get("django.contrib.postgres.fields.array")
-    return module is not None and isinstance(column_field(field), module.ArrayField)
+    return isinstance(column_field(field), ArrayType if module is None else (ArrayType, module.ArrayField))
 
 
 def is_container(field: Any) -> bool:
@@ -97,7 +106,7 @@ def element_type(field: Any, connection: Any = None, *, limits: bool = True, cut
     """
     field = element_field(field)
     found = type_of_field(field)
-    if found.kind == "datetime":
+    if found.kind in {"datetime", "timestamp"}:
         return datetime_type(connection)
     if limits and found.kind == "integer":
         return f"integer({found.bits})"

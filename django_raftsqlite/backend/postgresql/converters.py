@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from datetime import datetime
-from decimal import InvalidOperation
+from decimal import Decimal, InvalidOperation
 from functools import partial
 from typing import Any
 
@@ -18,8 +18,8 @@ from .expressions import quick_decimals, types
 
 def read_decimal(places: int | None, value: Any, _expression: Any, _connection: Any) -> Any:
     """Convert a stored decimal."""
-    if value is None:
-        return None
+    if value is None or type(value) is Decimal:  # raw() has converted it already
+        return value
     found = computed(from_sqlite, value, places)
     return found or found.copy_abs()  # zero has no sign
 

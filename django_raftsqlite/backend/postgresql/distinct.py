@@ -8,7 +8,7 @@ from typing import Any
 from django.db import NotSupportedError, ProgrammingError
 from django.db.models.constants import LOOKUP_SEP
 from django.db.models.expressions import Col
-from django.db.models.sql.where import ExtraWhere, WhereNode
+from django.db.models.sql.where import WhereNode
 
 from ...core.sqlite.text import has_keyword
 from .collation.expressions import sort_key
@@ -17,7 +17,7 @@ from .expressions.sql import fill, is_condition, joined, ordinary, replaced
 from .grouping import has_real_key, key_columns, rows_and_condition, sorted_by
 from .index_terms import is_column, lead_an_index
 from .shortcuts import Shortcut
-from .translations import Sql
+from .translations import OwnCondition, Sql
 
 
 def _keys(compiler: Any) -> list[Any]:
@@ -129,8 +129,7 @@ def _keep_first_rows(compiler: Any, keys: list[str], order_of_groups: list[str],
         first = fill("{0} ORDER BY {1}", first, joined(", ", within))
     template = '({0}) AND {1} IN (SELECT ({2} LIMIT 1) FROM ({3}) AS "the groups")'
     sql, params = fill(template, condition, pk, first, groups)
-    first_rows: Any = ExtraWhere([sql], params)
-    first_rows.is_prepared = True  # the ORM wrote it, so it is no raw SQL
+    first_rows: Any = OwnCondition([sql], params)
     compiler.where = WhereNode([first_rows])
 
 

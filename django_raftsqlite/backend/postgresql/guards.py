@@ -128,7 +128,11 @@ def _is_unknown(node: Any) -> bool:
         order = node.order_by or (node.get_meta().ordering if node.default_ordering and node.model else ())
         is_plain = all(isinstance(each, str) and each != "?" and each not in node.annotations for each in order or ())
         return bool(not is_plain or node.extra or node.select_for_update)
-    if type(node) in {WhereNode, NothingNode}:
+    if (
+        type(node) in {WhereNode, NothingNode}
+        or getattr(node, "is_predictable", False)
+        or getattr(node, "is_simple", False)
+    ):
         return False
     return not hasattr(node, "get_source_expressions") or type(node).__name__ in _RANDOM or writes_own_sql(node)
 

@@ -13,10 +13,11 @@ from typing import Any, NamedTuple
 from django.db import models
 from django.db.models import functions, lookups
 from django.db.models.expressions import Col
-from django.db.models.sql.where import AND, XOR, ExtraWhere, WhereNode
+from django.db.models.sql.where import AND, XOR, WhereNode
 
 from ..functions import unicode
 from .expressions.types import TEXT, type_of
+from .translations import OwnCondition
 
 
 class Indexes(NamedTuple):
@@ -132,17 +133,17 @@ def _term(node: Any, compiler: Any, *, beneath_or: bool) -> Any:
         return None  # the whole disjunction may be the condition of an index
     column, _ = compiler.compile(node.lhs)
     if not ignores_case:
-        return ExtraWhere([f"{column} = {node.rhs:d}"], []) if is_indexed(node.lhs) else None
+        return OwnCondition([f"{column} = {node.rhs:d}"], []) if is_indexed(node.lhs) else None
     if name not in indexes.upper or type_of(node.lhs) != TEXT:
         return None
     return _upper_case_term(node, column)
 
 
-def _upper_case_term(node: Any, column: str) -> ExtraWhere | None:
+def _upper_case_term(node: Any, column: str) -> OwnCondition | None:
     text = unicode.upper(node.rhs)
     if type(node) is lookups.IExact:
-        return ExtraWhere([f"pg1_upper({column}) = %s"], [text])
+        return OwnCondition([f"pg1_upper({column}) = %s"], [text])
     if not text or text[-1] in "\ud7ff\U0010ffff":  # no character follows these
         return None
     # The planner estimates a range from its statistics only if both ends are constants.
-    return ExtraWhere([f"pg1_upper({column}) BETWEEN %s AND %s"], [text, text[:-1] + chr(ord(text[-1]) + 1)])
+    return OwnCondition([f"pg1_upper({column}) BETWEEN %s AND %s"], [text, text[:-1] + chr(ord(text[-1]) + 1)])

@@ -6,20 +6,16 @@ from functools import lru_cache
 from typing import Any, Final
 
 from django.db import NotSupportedError
-from django.db.models import Value
+from django.db.models import Value, Window
 from django.db.models.expressions import BaseExpression, Col, Ref, Star
-from django.db.models.lookups import PostgresOperatorLookup
 from django.db.models.sql.compiler import PositionRef
 
-from ...core.common.authorship import is_djangos
 from .containers import kind_of
-from .expressions import own_sql, own_text, search
+from .expressions import own_sql
 from .expressions.memo import memoized
 from .expressions.sql import refusal
-from .expressions.types import formula_of
 from .table import KINDS, OPERATIONS, Mark, Row
-from .translations import Sql, Translation, is_customized, stock_bases, translations_of, writes_own_sql
-from .tried_packages import RIGHT_WITHOUT_AS_SQLITE, as_djangos
+from .translations import Translation, is_sites, stock_bases, translations_of
 
 _LEAVES: Final = frozenset((Col, Value, Ref, PositionRef, Star, type(None)))
 """The nodes below which nothing is compiled."""
@@ -27,14 +23,12 @@ _LEAVES: Final = frozenset((Col, Value, Ref, PositionRef, Star, type(None)))
 
 def translations(node: Any, compiler: Any) -> tuple[Translation, ...]:
     """Return the translations to try. If none gives SQL, the node writes its own. Raise a cell's refusal."""
+    if is_sites(node):
+        return (own_sql.translation, *(translations_of(Window) if type(node) is Window else ()))
     row = row_of(node.__class__)
     found = translations_of(node.__class__)
-    if row is None and not isinstance(node, BaseExpression):  # such as a WhereNode
+    if row is None:  # such as a WhereNode
         return found
-    if is_customized(node):
-        return (_of_own_sql,)
-    if row is None:
-        return (*found, _of_own_sql)
     if row.only is Mark.SAME:
         return ()
     mark = row.only if type(node) in _LEAVES else _checked_mark(node, row, compiler)
@@ -49,30 +43,11 @@ def _refuse_the_rest(node: Any, compiler: Any) -> None:
         raise _refusal_of_types(node, operands, compiler)
 
 
-def _of_own_sql(node: Any, compiler: Any) -> Sql | None:
-    if (same := as_djangos(node)) is not None:
-        sql: Sql = compiler.compile(same)
-        return sql
-    found = None
-    if writes_own_sql(node):
-        _check_formula(node, compiler)
-        found = own_sql.translation(node, compiler)
-    if found is None and (call := search.plain_call(node, compiler)) is not None:
-        return call
-    return own_text.checked(node, compiler, found)
-
-
 @lru_cache(maxsize=4096)
 def row_of(node_class: type) -> Row | None:
     """Return the row of a class, or None if Django does not write its SQL. Refuse a class that has no right SQL."""
     name = f"{node_class.__module__}.{node_class.__qualname__}"
     is_own = stock_bases(node_class)[-1] is not object
-    if name not in RIGHT_WITHOUT_AS_SQLITE and _has_sql_only_for_postgresql(node_class, is_own=is_own):
-        raise refusal(
-            f"{name}.as_postgresql()",
-            'Django calls it only for the vendor "postgresql". Give the class a method as_sqlite() that computes the '
-            f"same. If as_sql() does, set {node_class.__name__}.as_sqlite = {node_class.__name__}.as_sql.",
-        )
     for base in () if is_own else node_class.__mro__:
         rows = next((rows for package, rows in OPERATIONS.items() if base.__module__.startswith(package)), None)
         if rows is None or not issubclass(base, BaseExpression) or base is BaseExpression:
@@ -81,19 +56,6 @@ def row_of(node_class: type) -> Row | None:
             raise NotSupportedError(f"{name} is not supported. docs/postgresql.md lists what is.")
         return row
     return None
-
-
-def _has_sql_only_for_postgresql(node_class: Any, *, is_own: bool) -> bool:
-    """Return whether a project or a library has given a class SQL for PostgreSQL, and none for SQLite."""
-    method = getattr(node_class, "as_postgresql", None)
-    if method is None or method is getattr(node_class, "as_sql", None):
-        return False
-    if is_djangos(method) and not (is_own and method is PostgresOperatorLookup.as_postgresql):
-        return False
-    owner = next((base for base in node_class.__mro__ if "as_sqlite" in vars(base)), None)
-    if owner is None:
-        return True
-    return is_djangos(owner) and is_djangos(node_class.as_sqlite) and node_class.as_sqlite is not node_class.as_sql
 
 
 def _checked_mark(node: Any, row: Row, compiler: Any) -> Mark | None:
@@ -115,17 +77,8 @@ def _checked_mark(node: Any, row: Row, compiler: Any) -> Mark | None:
 
 @memoized
 def _check(node: Any, compiler: Any) -> None:
-    row = row_of(node.__class__)
-    if row is None or is_customized(node):
-        _check_formula(node, compiler)
-    else:
+    if not is_sites(node) and (row := row_of(node.__class__)) is not None:
         _checked_mark(node, row, compiler)
-
-
-def _check_formula(node: Any, compiler: Any) -> None:
-    for each in getattr(node, "source_expressions", ()):
-        if type(each) not in _LEAVES and formula_of(node) is not None:
-            _check(each, compiler)
 
 
 def _is_query(compiler: Any) -> bool:
@@ -144,7 +97,7 @@ def _has_known_type(node: Any) -> bool:
 def _is_guessed(node: Any) -> bool:
     if (query := getattr(node, "query", node)) is not node or hasattr(node, "annotation_select"):
         return not all(map(_has_known_type, getattr(query, "annotation_select", {}).values()))
-    is_own = row_of(node.__class__) is None or is_customized(node)
+    is_own = is_sites(node) or row_of(node.__class__) is None
     return is_own and isinstance(node, BaseExpression)
 
 

@@ -6,29 +6,32 @@ import ipaddress
 import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 from typing import Any
+from uuid import UUID
 
 from django.conf import settings
 from django.db import DataError
 from django.db.backends.base.operations import BaseDatabaseOperations
-from django.db.models import Avg, StdDev, Sum, Variance
+from django.db.models import Avg, JSONField, StdDev, Sum, Variance
 from django.db.models.constants import OnConflict
 from django.db.models.expressions import Col
 from django.utils import timezone
 
 from ..operations import DatabaseOperations as PlainOperations
-from ..raw_refusal import MARK, is_marked
+from ..own_sql import MARK, is_marked
 from .constraints import with_conflict_target
-from .containers import ContainerOperations
+from .containers import ContainerOperations, kind_of
 from .converters import converters_of, read_computed, read_decimal, read_long
 from .expressions import decimals, float4, types
 from .expressions.casts import as_text
 from .expressions.comparisons import as_stored_uuid
+from .expressions.formulas import djangos_field
 from .expressions.long_columns import wide_columns
 from .expressions.sql import Rewritten, is_condition
-from .raw.values import Use, spelled
+from .reader import results, values
+from .reader.datatypes import JSON, JSONB, field_of_value
 
 
 class DatabaseOperations(ContainerOperations, PlainOperations):
@@ -48,7 +51,7 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
         return super().adapt_datetimefield_value(value)
 
     def adapt_unknown_value(self, value):
-        """Leave a parameter of ``raw()`` to the cursor, which spells it as the column beside it does."""
+        """Leave a parameter of ``raw()`` to the cursor, which knows its type."""
         return value
 
     def zone_name(self, name: str | None) -> str | None:
@@ -80,7 +83,7 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
 
     def _quote_params_for_last_executed_query(self, params):
         with suppress(DataError, ValueError):  # the statement has raised it
-            params = [spelled(each, Use(), self.connection) for each in params]
+            params = [values.shown(each, self.connection) for each in params]
         return super()._quote_params_for_last_executed_query(params)
 
     def prepare_sql_script(self, sql):
@@ -117,6 +120,11 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
         if type(expression) is Col:
             return super().get_db_converters(expression)
         found = types.type_of(expression)
+        if (
+            found.kind not in {*types.NUMBERS, *types.MOMENTS}
+            and (formula := _formula_within(expression)) is not None
+        ):
+            return self._converters_of_formula(formula, expression)
         if found == types.FLOAT and float4.is_real(expression):
             return [float4.from_real]
         if found.kind == "numeric" and decimals.is_computed(expression):
@@ -127,6 +135,26 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
             return self.converters_of(found)
         return super().get_db_converters(expression)
 
+    def _converters_of_formula(self, formula: Any, expression: Any) -> list[Callable[..., Any]]:
+        """Return the converter to the value that psycopg gives for a site's own SQL."""
+        field = field_of_value(formula)
+        is_parsed_later = field is JSON and isinstance(djangos_field(expression), JSONField)
+        convert = results.converter(JSONB if is_parsed_later else field, self.connection)
+        return [] if convert is None else [lambda value, *_: None if value is None else convert(value)]
+
+    # raw() and Django's cache apply the converters of columns to a cursor's values, which are converted already.
+
+    def convert_datetimefield_value(self, value, expression, connection):
+        is_converted = isinstance(value, datetime) and value.tzinfo is not None
+        return value if is_converted else super().convert_datetimefield_value(value, expression, connection)
+
+    def convert_uuidfield_value(self, value, expression, connection):
+        return value if isinstance(value, UUID) else super().convert_uuidfield_value(value, expression, connection)
+
+    def convert_durationfield_value(self, value, expression, connection):
+        is_converted = isinstance(value, timedelta)
+        return value if is_converted else super().convert_durationfield_value(value, expression, connection)
+
     def converters_of(self, found: types.Type, collected: Sequence[Any] = ()) -> list[Callable[..., Any]]:
         """Return the converters for a type of numbers or of moments. ``collected`` are an array's sources."""
         if found.kind == "numeric" and any(map(wide_columns, collected)):
@@ -136,3 +164,11 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
     def get_decimalfield_converter(self, expression):
         read = read_long if wide_columns(expression) else read_decimal
         return partial(read, types.type_of_field(expression.output_field).places)
+
+
+def _formula_within(node: Any) -> Any:
+    """Return the formula of the site's own SQL from which a node takes its value and its type, or None."""
+    if types.formula_of(node) is not None:
+        return types.formula_of(node) if types.has_known_formula(node) else None
+    inner = (_formula_within(each) for each in types.passed_on(node) if type(each) is not Col)
+    return next((each for each in inner if each is not None and kind_of(each) == kind_of(node)), None)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Callable
+from functools import wraps
+from typing import Any, Final, TypeVar
 
 from django.db import NotSupportedError
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
@@ -17,7 +19,34 @@ from .containers import is_array
 from .expressions.wide_decimals import as_written
 from .inverted.declarations import index_options
 
+_T = TypeVar("_T")
+_CHANGING: Final = (
+    *("create_model", "delete_model", "alter_db_table", "_remake_table", "add_field", "remove_field", "alter_field"),
+    *("add_index", "remove_index", "rename_index", "add_constraint", "remove_constraint"),
+    *("alter_unique_together", "alter_index_together", "run_deferred_sql", "update_derived_indexes", "__exit__"),
+)
+"""The editor's methods that write SQL. Any other call of ``execute()`` has a migration's own."""
 
+
+def _with_own_sql(editor: type[_T]) -> type[_T]:
+    def saying_so(method: Callable[..., Any]) -> Callable[..., Any]:
+        @wraps(method)
+        def call(self: Any, *args: Any, **kwargs: Any) -> Any:
+            with self.own_sql():
+                return method(self, *args, **kwargs)
+
+        return call
+
+    for name in _CHANGING:
+        setattr(editor, name, saying_so(vars(editor).get(name) or _inherited(editor, name)))
+    return editor
+
+
+def _inherited(editor: type, name: str) -> Callable[..., Any]:
+    return lambda self, *args, **kwargs: getattr(super(editor, self), name)(*args, **kwargs)
+
+
+@_with_own_sql
 class DatabaseSchemaEditor(PlainSchemaEditor):
     """The schema editor that creates every constraint of a model, and converts values as PostgreSQL does."""
 

@@ -11,7 +11,7 @@ from typing import Any
 from django.db.models import Exists, Lookup, lookups
 from django.db.models.sql import Query
 from django.db.models.sql.datastructures import BaseTable, Join
-from django.db.models.sql.where import AND, ExtraWhere, WhereNode
+from django.db.models.sql.where import AND, WhereNode
 
 from ...core.exceptions import Error
 from ..gateway import Gateway
@@ -21,6 +21,7 @@ from .expressions.types import type_of
 from .index_terms import conditions_of, is_column, lead_an_index, with_index_terms
 from .probing import FEW_ROWS, Probe
 from .shortcuts import Shortcut
+from .translations import OwnCondition
 
 
 def with_semi_joins(where: Any, compiler: Any) -> Any:
@@ -70,7 +71,7 @@ def _keys(query: Any, outer_query: Any) -> tuple[Any, Any] | None:
     return None
 
 
-def _term(query: Any, compiler: Any, others: list[Any]) -> ExtraWhere | None:
+def _term(query: Any, compiler: Any, others: list[Any]) -> OwnCondition | None:
     """Return the term for a subquery, if indexes find its rows, and the outer query's ``others`` leave many."""
     filters = [each for each in conditions_of(query.where, AND) if _is_filter(each, query)]
     if not filters or (keys := _keys(query, compiler.query)) is None:
@@ -87,5 +88,5 @@ def _term(query: Any, compiler: Any, others: list[Any]) -> ExtraWhere | None:
             sql, values = fill(
                 "{0} IN (SELECT {1} FROM {2})", compiler.compile(keys[1]), inner.compile(keys[0]), rows
             )
-            return ExtraWhere([sql], values)
+            return OwnCondition([sql], values)
     return None

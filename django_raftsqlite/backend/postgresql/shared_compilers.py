@@ -68,7 +68,7 @@ class SelectingExactly(KnowingForms):
     column_types: dict[int, types.Type] = {}
 
     def execute_sql(self, *args: Any, **kwargs: Any) -> Any:
-        if not (self.query.annotations or self.query.combinator):
+        if not (self.query.annotations or self.query.combinator or self.query.extra):
             return super().execute_sql(*args, **kwargs)  # type: ignore[misc]
         with _selecting_exactly(self.query):
             return super().execute_sql(*args, **kwargs)  # type: ignore[misc]

@@ -25,6 +25,7 @@ from ..functions import arrays, decimals, long_decimals
 from ..functions import json as jsonb
 from ..gateway.connections import serializable
 from ..migrating.stored import read_table, without_parts
+from ..own_sql import own_cursor
 from .assignment import assigned, bound
 from .containers import computed, element_type, is_array
 from .expressions.casts import within
@@ -228,7 +229,7 @@ class Values:
             with (
                 serializable(self._connection),
                 without_parts(editor, [each for each in triggers if virtual.isdisjoint(names(each.sql))]),
-                self._connection.cursor() as cursor,
+                own_cursor(self._connection) as cursor,
             ):
                 cursor.executemany(update, [(new, *place, old) for place, _, old, new in changes])
             self.rewritten += len(changes)

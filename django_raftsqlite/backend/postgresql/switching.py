@@ -280,7 +280,8 @@ class Table:
         for name, statement in self._indexes.items():
             editor.execute(f"DROP INDEX IF EXISTS {quoted(name)}", None)
             if statement is not None:
-                editor.execute(statement, None)
+                with editor.own_sql():
+                    editor.execute(statement, None)
 
     def try_rebuild(self) -> None:
         """Raise the error that would stop the table's rebuild whatever its rows are, and change nothing."""

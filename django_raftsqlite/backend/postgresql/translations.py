@@ -7,9 +7,14 @@ from functools import lru_cache
 from importlib import import_module
 from typing import Any, Final, TypeAlias
 
-from django.db.models.expressions import Func, RawSQL, Subquery
+from django.db.models import expressions
+from django.db.models.expressions import BaseExpression, Func, RawSQL, Subquery, Window
+from django.db.models.lookups import PostgresOperatorLookup
+from django.db.models.sql import Query
+from django.db.models.sql.where import ExtraWhere
 
 from ...core.common.authorship import is_djangos
+from .tried_packages import RIGHT_WITHOUT_AS_SQLITE
 
 Sql: TypeAlias = tuple[str, Sequence[Any]]
 """SQL in Django's "format" style, and its parameters."""
@@ -95,6 +100,58 @@ def is_customized(node: Any) -> bool:
 def writes_own_sql(node: Any) -> bool:
     """Return whether the SQL of a node comes from a project or a library, and not from Django."""
     return isinstance(node, RawSQL) or stock_bases(node.__class__)[-1] is not object or is_customized(node)
+
+
+class OwnCondition(ExtraWhere):
+    """A condition in SQL that this package has written for SQLite."""
+
+
+_NO_VALUES: Final[Any] = (
+    *(Query, expressions.Col, expressions.Ref, expressions.OrderBy, expressions.When, expressions.Star),
+    *(expressions.ExpressionList, expressions.OrderByList, expressions.WindowFrame),
+)
+"""The nodes whose SQL is a name or a part of the syntax. A library's subclass of one keeps its SQL."""
+
+
+def is_sites(node: Any) -> bool:
+    """Return whether a node is a value or a condition whose SQL a project or a library has written."""
+    if type(node) is Window:
+        return is_sites(node.source_expression)
+    return _is_sites_class(node.__class__) or (is_customized(node) and not is_array_constructor(node))
+
+
+@lru_cache(maxsize=4096)
+def _is_sites_class(node_class: type) -> bool:
+    if node_class.__module__.startswith("django_raftsqlite.") or issubclass(node_class, _NO_VALUES):
+        return False
+    if issubclass(node_class, RawSQL | ExtraWhere):
+        return True
+    is_own = stock_bases(node_class)[-1] is not object or has_sql_for_postgresql(node_class)
+    return is_own and issubclass(node_class, BaseExpression)
+
+
+def is_array_constructor(node: Any) -> bool:
+    """Return whether a node is `ARRAY[...]`, which Django builds for a list in a lookup."""
+    return type(node) is Func and node.extra == {"function": "ARRAY", "template": "%(function)s[%(expressions)s]"}
+
+
+def has_sql_for_postgresql(node_class: Any) -> bool:
+    """Return whether a project or a library has given a class SQL that is only for PostgreSQL."""
+    method = getattr(node_class, "as_postgresql", None)
+    if method is None or method is getattr(node_class, "as_sql", None):
+        return False
+    is_operator = method is PostgresOperatorLookup.as_postgresql and not is_djangos(node_class)
+    return not is_djangos(method) or (is_operator and "postgres_operator" in vars(node_class))
+
+
+def has_sql_for_sqlite(node_class: Any) -> bool:
+    """Return whether a project or a library has said which SQL a class has on SQLite."""
+    if f"{node_class.__module__}.{node_class.__qualname__}" in RIGHT_WITHOUT_AS_SQLITE:
+        return True
+    owner = next((base for base in node_class.__mro__ if "as_sqlite" in vars(base)), None)
+    if owner is None:
+        return False
+    return not (is_djangos(owner) and is_djangos(node_class.as_sqlite)) or node_class.as_sqlite is node_class.as_sql
 
 
 @lru_cache(maxsize=4096)

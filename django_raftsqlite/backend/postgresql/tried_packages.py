@@ -4,20 +4,10 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from django.db.models import AutoField, IntegerField, TextField
-from django.db.models.functions import Cast
+from django.db.models import AutoField, IntegerField
 
 RIGHT_WITHOUT_AS_SQLITE: Final = frozenset({"tree_queries.compiler.TreeArrayContains"})
 """The classes whose ``as_sql()`` is written for SQLite, and computes what their ``as_postgresql()`` does."""
-TREE_SEPARATOR: Final = "\x1f"
-"""Marks the strings that older releases of django-tree-queries put in double quotes for SQLite. No name has it."""
-
-
-def as_djangos(node: Any) -> Any:
-    """Return Django's expression for a package's own that means the same, or None."""
-    if (type(node).__module__, type(node).__name__) == ("reversion.models", "_Str"):
-        return Cast(node.source_expressions[0], TextField())
-    return None
 
 
 def order_siblings_as_numbers(query: Any) -> None:

@@ -20,6 +20,7 @@ from django.db import connections
 
 from ...backend.gateway import ENTRY_TIME, OwnTable
 from ...backend.gateway.connections import serializable
+from ...backend.own_sql import own_cursor
 from ...core.common.clock import monotonic
 from ...core.common.waiting import pause_before
 from ...core.common.wording import seconds
@@ -162,7 +163,7 @@ def _describe(run: Run) -> str:
 
 def _latest_run(alias: str, name: str) -> tuple[Run | None, int]:
     """Return the latest run, and the time of the newest log entry, which gave this process the lock."""
-    with connections[alias].cursor() as cursor:
+    with own_cursor(connections[alias]) as cursor:
         ((log_time,),) = cursor.execute(f"SELECT {ENTRY_TIME}").fetchall()
         if not _TABLE.exists(cursor):
             return None, log_time
@@ -177,7 +178,7 @@ def _record(held: Held, alias: str, name: str, run: Run) -> None:
     give_up = monotonic() + RECORD_TIMEOUT_SECONDS
     while True:
         try:
-            with serializable(connections[alias]), held.atomic(), connections[alias].cursor() as cursor:
+            with serializable(connections[alias]), held.atomic(), own_cursor(connections[alias]) as cursor:
                 if not _TABLE.exists(cursor):
                     _TABLE.create(cursor)
                 cursor.execute(

@@ -17,9 +17,7 @@ import apsw
 from django.apps import apps
 
 from ...backend.functions import everyday
-from ...backend.postgresql.raw.entry import is_sqlites
-from ...backend.postgresql.raw.review import Review
-from ...backend.raw_refusal import MARK, RefusedSql, is_marked
+from ...backend.own_sql import is_marked
 from ...core.common.authorship import is_djangos
 from ...core.common.unhooked import UnhookedConnection
 from ...core.exceptions import ProgrammingError
@@ -197,26 +195,10 @@ class Dialect:
             position += len(statement)
             code = sql_text.without_comments(statement).strip()
             verdict = self._judge(code, sql.shape, is_old=is_old)
-            if verdict is None or not verdict[2]:
-                verdict = None if is_marked(sql.text) else self._reviewed(code, sql.shape, verdict)
+            if verdict and not verdict[2] and is_marked(sql.text):
+                verdict = None
             if verdict:
                 yield Verdict(statement, lines, *verdict)
-
-    def _reviewed(
-        self, sql: str, shape: Shape, verdict: tuple[str, list[str], bool] | None
-    ) -> tuple[str, list[str], bool] | None:
-        """Return the backend's refusal of SQL that SQLite accepts, or else the given verdict."""
-        if not self._postgresql or shape is Shape.TEMPLATE or (shape is Shape.STATEMENTS and is_sqlites(sql)):
-            return verdict
-        try:
-            Review(sql, lambda name: self._fields.get(name, {}), {}, has_parameters=False, collates=True)
-        except RefusedSql as error:
-            advice = [
-                *(verdict[1] if verdict else ()),
-                f"Use the ORM, or accept SQLite's answer with the comment {MARK}.",
-            ]
-            return f"The backend refuses `{_shown(sql)}`, because it has {error.what}", advice, True
-        return verdict
 
     def _judge(self, sql: str, shape: Shape, *, is_old: bool) -> tuple[str, list[str], bool] | None:
         found = self._matching_rules(sql, shape)

@@ -13,6 +13,7 @@ from django.db.backends.sqlite3.base import DatabaseWrapper
 from django.db.backends.utils import strip_quotes
 from django.db.models.deletion import get_candidate_relations_to_delete
 
+from ...backend.own_sql import own_cursor
 from ...core.sqlite.text import quoted
 from ..copying.stored import insert_sql, select_sql, where_sql
 
@@ -54,14 +55,14 @@ class Row:
             values[each.column] = (
                 each.get_db_prep_save(each.get_default(), connection) if default is None else default
             )
-        with connection.cursor() as cursor:
+        with own_cursor(connection) as cursor:
             cursor.execute(insert_sql(_table(self.model), list(values)), list(values.values()))
 
     def update(self, using: str, values: Mapping[str, Any], only_if_null: str | None = None) -> None:
         """Give the live row these stored values."""
         columns = ", ".join(f"{quoted(each)} = %s" for each in values)
         where = where_sql(self.key) + (f" AND {quoted(only_if_null)} IS NULL" if only_if_null else "")
-        with connections[using].cursor() as cursor:
+        with own_cursor(connections[using]) as cursor:
             cursor.execute(
                 f"UPDATE {quoted(_table(self.model))} SET {columns}{where}", [*values.values(), *self.key.values()]
             )
@@ -72,13 +73,13 @@ def _table(model: Any) -> str:
 
 
 def _select(using: str, model: Any, columns: Sequence[str], where: dict[str, Any]) -> list[dict[str, Any]]:
-    with connections[using].cursor() as cursor:
+    with own_cursor(connections[using]) as cursor:
         cursor.execute(select_sql(_table(model), columns) + where_sql(where), list(where.values()))
         return [dict(zip(columns, values, strict=True)) for values in cursor.fetchall()]
 
 
 def _columns(using: str, model: Any) -> list[str]:
-    with connections[using].cursor() as cursor:
+    with own_cursor(connections[using]) as cursor:
         cursor.execute("SELECT name FROM pragma_table_info(%s)", [_table(model)])  # without generated columns
         return [name for (name,) in cursor.fetchall()]
 

@@ -10,7 +10,7 @@ from django.db.backends.utils import strip_quotes
 
 from ....core.sqlite.sql.create_table import Clause, ColumnClauses, clauses_of, columns_of, split
 from ....core.sqlite.text import folded, quoted, tokens
-from ...raw_refusal import MARK
+from ...own_sql import MARK
 from ..declarations import without_stale
 from ..dropping import BY_DJANGO
 from ..rebuild import rebuild_script

@@ -9,19 +9,16 @@ from types import NoneType
 from typing import Any, Final
 
 from django.db.models import Field
-from django.db.models.expressions import Col, Func, RawSQL, Ref
+from django.db.models.expressions import Col, Func, RawSQL
 from django.db.models.functions import Collate
 from django.db.models.sql import InsertQuery
 
-from ....core.common.interruptions import suppress
 from ....core.sqlite.text import has_keyword
 from ...functions.collation import CASELESS, EN_US, ICU
-from ...raw_refusal import RefusedSql
 from ..expressions import types
 from ..expressions.memo import memoized
 from ..expressions.sql import Rewritten
-from ..raw import entry
-from ..translations import writes_own_sql
+from ..translations import is_sites
 from .names import BINARY, meaning_of
 
 _KEY, _DEFAULT, _DECLARED, _EXPLICIT, _APPLIED = range(5)
@@ -49,15 +46,6 @@ def _declares_text(node: Any, connection: Any) -> bool:
     return isinstance(field, Field) and bool(re.fullmatch(_TEXT_TYPES, field.db_type(connection) or ""))
 
 
-def _is_raw_text(node: Any, compiler: Any) -> bool:
-    """Return whether raw SQL without a type, as of ``extra()``, gives a text that the ORM sorts as in English."""
-    raw = node.get_source_expressions()[0] if isinstance(node, Ref) else node
-    if isinstance(raw, RawSQL) and compiler.connection.collation and _is_untyped(raw):
-        with suppress(RefusedSql):  # its translation decides that
-            return entry.expression(raw.sql, compiler.connection, compiler.query).is_collated
-    return False
-
-
 def _is_untyped(node: Any) -> bool:
     """Return whether an expression takes the type of what it is compared with, as NULL and raw SQL do."""
     is_unknown = types.type_of(node) in {types.UNKNOWN, types.OTHER}
@@ -76,11 +64,7 @@ def _reads_or_writes(query: Any) -> bool:
 
 def collation_of(compiler: Any, *operands: Any) -> str | None:
     """Return the order of ours in which a statement compares some texts, or None to leave them to SQLite."""
-    texts = [
-        each
-        for each in operands
-        if is_text(each) or _declares_text(each, compiler.connection) or _is_raw_text(each, compiler)
-    ]
+    texts = [each for each in operands if is_text(each) or _declares_text(each, compiler.connection)]
     if not texts or not _reads_or_writes(compiler.query):
         return None
     if len(texts) < len(operands) and not all(each in texts or _is_untyped(each) for each in operands):
@@ -116,7 +100,9 @@ def _reasons(node: Any, connection: Any, *, is_whole: bool) -> Iterator[tuple[in
 
     if isinstance(node, Collated) or _has_own_collation(node):
         yield _APPLIED, BINARY
-    elif isinstance(node, Collate):
+    elif declared := getattr(node, "db_collation", None):  # of a subquery in a site's own SQL
+        yield _DECLARED, declared
+    elif isinstance(node, Collate) and not is_sites(node):
         yield _EXPLICIT, named(vars(node)["collation"])
     elif isinstance(node, Col):
         if declared := getattr(types.column_field(node.target), "db_collation", None):
@@ -137,7 +123,8 @@ def _is_key(field: Any) -> bool:
 
 
 def _has_own_collation(node: Any) -> bool:
-    if not writes_own_sql(node):
+    """Return whether a site's SQL for SQLite names a collation."""
+    if not is_sites(node) or types.formula_of(node) is not None:
         return False
     template = getattr(node, "extra", {}).get("template", getattr(node, "template", ""))
     return has_keyword(node.sql if isinstance(node, RawSQL) else str(template), "COLLATE")

@@ -18,12 +18,12 @@ from django.db.models.sql.compiler import PositionRef
 
 from ...functions.collation import CASELESS, EN_US
 from ..expressions import types
-from ..expressions.calls import outer_call, text_of
+from ..expressions.calls import outer_call
 from ..expressions.rewriting import indexed
 from ..expressions.sql import COMPARISONS, INEQUALITIES, argument, by_django, call, fill, ordinary, over, replaced
 from ..expressions.types import unwrapped
 from ..index_terms import is_indexed
-from ..translations import Sql, is_customized, translates, translations_of, writes_own_sql
+from ..translations import Sql, is_customized, translates, translations_of
 from .derivation import Collated, collation_of
 from .names import meaning_of
 
@@ -115,13 +115,12 @@ def _comparable_row(row: Sql, collations: list[str | None]) -> Sql:
 @translates(*COMPARISONS)
 def _rows(node: Any, compiler: Any) -> Sql | None:
     """Compare row values member by member, whatever type they declare, so that pages follow ``order_by()``."""
-    if type(node.lhs) is Col or not (isinstance(lhs := unwrapped(node.lhs), Tuple) or writes_own_sql(lhs)):
+    if type(node.lhs) is Col or not isinstance(lhs := unwrapped(node.lhs), Tuple):
         return None
-    text = text_of(lhs)
-    if (text and not _members((f"({text})", []))) or not (members := _members(row := compiler.compile(lhs))):
+    if not (members := _members(row := compiler.compile(lhs))):
         return None
     sides = [getattr(each, "source_expressions", ()) for each in (lhs, unwrapped(node.rhs))]
-    if len(sides[0]) != len(members) or not isinstance(node, INEQUALITIES):  # raw SQL keeps SQLite's order
+    if len(sides[0]) != len(members) or not isinstance(node, INEQUALITIES):
         return by_django(node, compiler)
     is_range = isinstance(node, lookups.Range)
     pairs = zip(*sides[: 1 if is_range or len(sides[1]) != len(members) else 2], strict=True)

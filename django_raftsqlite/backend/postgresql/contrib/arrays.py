@@ -14,11 +14,11 @@ from ...functions import arrays
 from ...functions.text import glob_of_text
 from ..containers import field_of, is_array, stored_array
 from ..expressions.collecting import collected
-from ..expressions.containers import array_operand, element, is_constructor
+from ..expressions.containers import array_operand, element
 from ..expressions.json import parameter
 from ..expressions.sql import Rewritten, call, fill, joined
 from ..expressions.types import type_of
-from ..translations import Sql, translates
+from ..translations import Sql, is_array_constructor, translates
 
 array: Any = array_module  # the type stubs lack most of its classes
 
@@ -31,7 +31,7 @@ def constant(node: Any, compiler: Any) -> str | None:
     """Return the stored text of a lookup's right side, or None if that side has more than Python values."""
     field = field_of(node.lhs)
     rhs = node.rhs
-    if is_constructor(rhs):
+    if is_array_constructor(rhs):
         if not all(type(each) is Value for each in rhs.get_source_expressions()):
             return None
         rhs = [each.value for each in rhs.get_source_expressions()]

@@ -7,6 +7,7 @@ from typing import Any
 from django.contrib.postgres import functions
 from django.contrib.postgres.indexes import OpClass
 
+from ..expressions.sql import RANDOM_UUID
 from ..translations import Sql, translates
 
 
@@ -17,6 +18,4 @@ def _without_class(node: Any, compiler: Any) -> Sql:
 
 @translates(functions.RandomUUID)
 def _random_uuid(*_: Any) -> Sql:
-    version = "4 || substr(hex(randomblob(2)), 2)"
-    variant = "substr('89ab', 1 + (random() & 3), 1)"
-    return f"lower(hex(randomblob(6)) || {version} || {variant} || substr(hex(randomblob(8)), 2))", []
+    return RANDOM_UUID, []

@@ -26,10 +26,9 @@ from ..containers import (
     is_json,
     stored_array,
 )
-from ..translations import Sql, translates
+from ..translations import Sql, is_array_constructor, translates
 from .containers import (
     array_operand,
-    is_constructor,
     refuse_mixed_arrays,
     refuse_mixed_elements,
     refuse_texts_as_elements,
@@ -252,8 +251,8 @@ class GroupingByValue:
 
     def collapse_group_by(self, expressions: Any, having: Any) -> list[Any]:
         # For a list in a lookup on an aggregate, Django groups by PostgreSQL's `ARRAY[...]`.
-        lists = [part for each in expressions if is_constructor(each) for part in each.source_expressions]
-        parts = [each for each in expressions if not is_constructor(each)]
+        lists = [part for each in expressions if is_array_constructor(each) for part in each.source_expressions]
+        parts = [each for each in expressions if not is_array_constructor(each)]
         parts += [column for each in lists for column in each.get_group_by_cols()]
         return list(map(by_value, super().collapse_group_by(parts, having)))  # type: ignore[misc]
 

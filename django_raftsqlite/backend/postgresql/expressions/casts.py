@@ -172,7 +172,8 @@ def coerced(node: Any, target: Type) -> Any:
     """Return a node that may be combined with values of the type ``target``: the node itself, or its conversion."""
     kind = type_of(node).kind
     if kind == "unknown":
-        needed = getattr(node, "value", None) is not None and target.kind not in {"unknown", "text", "json", "other"}
+        is_null = getattr(types.unwrapped(node), "value", None) is None
+        needed = not is_null and target.kind not in {"unknown", "text", "json", "other"}
     else:
         needed = kind != target.kind and (target.kind == "float" or (kind == "date" and target.kind in MOMENTS))
     return Rewritten(node, partial(convert, target=target)) if needed else node

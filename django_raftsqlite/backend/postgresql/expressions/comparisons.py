@@ -13,9 +13,10 @@ from django.db.models.sql.constants import LOUTER
 
 from ..collation.expressions import sort_key
 from ..translations import Sql, translates
-from . import calls, everyday, types
+from . import types
 from .casts import as_address, as_text, coerced, refuse_time_beside_duration, without_midnight
-from .sql import COMPARISONS, INEQUALITIES, Rewritten, by_django, fill, ordinary, refusal, replaced
+from .formulas import djangos_field
+from .sql import COMPARISONS, INEQUALITIES, ONLY_VALUE, Rewritten, by_django, fill, ordinary, refusal, replaced
 from .types import MOMENTS, Type, type_of
 
 
@@ -30,14 +31,13 @@ def _operand(node: Any, lhs: Type) -> Any:
     return coerced(node, lhs)
 
 
-def _constants_fit(node: Any, found: Type, field: Any) -> bool:
+def _constants_fit(found: Type, field: Any) -> bool:
     """Return whether a field prepares constants in the form of a node's values: only one of the same type does.
 
     Other constants are literals, which take the node's type as on PostgreSQL, whatever Django has inferred.
     """
     kinds = {found.kind, types.type_of_field(field).kind}
-    is_alike = len(kinds) == 1 or kinds <= {*types.NUMBERS} or kinds <= {*MOMENTS[1:]}
-    return is_alike or everyday.is_cast(node)  # SQLite converts what is compared with a cast
+    return len(kinds) == 1 or kinds <= {*types.NUMBERS} or kinds <= {*MOMENTS[1:]}
 
 
 @translates(*COMPARISONS)
@@ -51,7 +51,7 @@ def converted_comparison(node: Any, compiler: Any) -> Sql | None:
     if not isinstance(node.lhs, models.expressions.BaseExpression) or isinstance(node.lhs, ColPairs):
         return None
     lhs = type_of(node.lhs)
-    field = calls.djangos_field(node.lhs)
+    field = djangos_field(node.lhs)
     if lhs.kind in {"json", "other"} or node.bilateral_transforms:
         return None
     if direct:
@@ -72,7 +72,7 @@ def _with_constants(node: Any, compiler: Any, lhs: Type, field: Any, *, ordered:
         return _in_order_of_addresses(node, compiler)
     if (lhs.kind, types.type_of_field(field).kind) == ("float", "numeric"):
         return _with_float_constants(node, compiler)
-    if _constants_fit(node.lhs, lhs, field):
+    if _constants_fit(lhs, field):
         return None
     if type(field) in {models.Field, models.DurationField}:
         field = None  # neither prepares them
@@ -194,11 +194,7 @@ def scalar_subquery(node: Any, compiler: Any) -> Sql | None:
         return None
     if query.default_cols or len(query.select) + len(query.annotation_select) + len(query.extra_select) != 1:
         return None
-    return fill(
-        '(WITH "the rows"("the value") AS {0} '
-        'SELECT CASE WHEN count(*) > 1 THEN pg1_too_many_rows() ELSE "the value" END FROM "the rows")',
-        node.as_sql(compiler, compiler.connection),
-    )
+    return fill(ONLY_VALUE, node.as_sql(compiler, compiler.connection))
 
 
 # ---- order

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from django.db.models import Func, TextField, Value, lookups
+from django.db.models import TextField, Value, lookups
 from django.db.models.expressions import Col, CombinedExpression
 from django.db.models.fields import json as keys
 from django.db.models.functions import Cast, ConcatPair
@@ -19,7 +19,7 @@ from ..containers import (
     stored_array,
     written_type,
 )
-from ..translations import Sql, translates
+from ..translations import Sql, is_array_constructor, translates
 from .json import SPACED, document, parameter
 from .sql import Rewritten, argument, call, fill, ordinary, refusal, replaced
 from .types import NUMBERS, OTHER, TEXT, kinds_of_elements, type_of, type_of_elements, type_of_field
@@ -62,11 +62,6 @@ def element(node: Any, compiler: Any) -> Sql:
     return fill("({0} || '')", sql) if is_json(field) or isinstance(node, keys.KeyTextTransform) else sql
 
 
-def is_constructor(node: Any) -> bool:
-    """Return whether a node is `ARRAY[...]`, which Django builds for a list in a lookup."""
-    return type(node) is Func and node.extra == {"function": "ARRAY", "template": "%(function)s[%(expressions)s]"}
-
-
 def array_operand(node: Any, field: Any, compiler: Any, *, limits: bool = True, cuts: bool = True) -> Sql:
     """Compile an expression as an array of the given field's type; see :func:`element_type`."""
     wanted = element_type(field, compiler.connection, limits=limits, cuts=cuts)
@@ -74,7 +69,7 @@ def array_operand(node: Any, field: Any, compiler: Any, *, limits: bool = True, 
     if isinstance(node, Value) and (source is None or is_array(source)):
         value = _prepared(node.value, element_field(field), compiler.connection)
         return parameter(stored_array(value, field, limits=limits))
-    if is_constructor(node):
+    if is_array_constructor(node):
         sql = call("json_array", *(element(each, compiler) for each in node.source_expressions))
     elif not is_array(source) and type_of(node).kind in {"text", "unknown"}:
         return fill(f"pg1_array_from_text({{0}}, '{wanted}')", ordinary(node, compiler))

@@ -53,6 +53,8 @@ def is_computed(node: Any) -> bool:
     found = type_of(node)
     if found.kind != "numeric" or rule_for(EXACT_FORMS, node) is None:
         return False
+    if (formula := types.formula_of(node)) is not None:
+        return bool(is_computed(formula))
     if isinstance(node, functions.Extract):
         return str(node.lookup_name).lower() == "epoch"
     if isinstance(node, Query):
@@ -139,6 +141,7 @@ def refers_to_exact(reference: Any, compiler: Any) -> bool:
     if not _lacks_number(reference, compiler):
         return False
     is_own = hasattr(reference, "ordinal") or compiler.query.annotation_select.get(reference.refs) == reference.source
+    is_own = is_own or reference.refs in compiler.query.extra_select
     return not is_own or bool(getattr(compiler, "qualify", None))
 
 

@@ -6,6 +6,8 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, NamedTuple, TypeVar
 
+from .formulas import read_formula
+
 _T = TypeVar("_T")
 
 
@@ -17,12 +19,14 @@ class Dialect(NamedTuple):
     - ``even_count`` is None if each stored decimal has its field's places. Otherwise it is the template that gives
       the count of units as which a stored number is read, from that number and the units in 1.
     - ``exact_form`` gives the function that writes a computed decimal, or None for the usual one.
+    - ``formula_of`` gives a site's own SQL in Django's expressions, or None if it keeps SQLite's meaning.
     """
 
     name: str
     retyped: Callable[[Any, Any], Any] | None = None
     even_count: str | None = None
     exact_form: Callable[[Any], Any] = lambda _node: None
+    formula_of: Callable[[Any], Any] = read_formula
 
 
 POSTGRESQL = Dialect('With "compatibility": "postgresql"')

@@ -34,7 +34,7 @@ def is_real(node: Any) -> bool:
         others = [each for each in parts if not is_real(each)]
         return len(others) < len(parts) and all(types.type_of(each) != types.FLOAT for each in others)
     if not isinstance(node, models.Func):
-        return False
+        return bool(getattr(vars(node).get("output_field"), "is_real", False))
     return function_name(node) in _FUNCTIONS or (node.arg_joiner in _DISTANCES and "postgres" in node.__module__)
 
 

@@ -6,7 +6,6 @@ are used that way only on a column or on a key of a column, where the repetition
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from itertools import product
 from typing import Any
@@ -18,13 +17,12 @@ from django.db.models.functions import Cast, Coalesce, JSONArray, JSONObject, Nu
 from django.db.models.sql import Query
 
 from ....core.common.authorship import is_djangos
-from ....core.sqlite.text import masked
 from ...functions import json as jsonb
 from ..containers import computed, datetime_type, field_of, is_array, is_json, stored, written_type
 from ..translations import Sql, translates, writes_own_sql
 from .casts import as_text
 from .sql import argument, call, fill, joined, ordinary
-from .types import MOMENTS, NUMBERS, TIMESTAMP, selected, type_of, type_of_elements, type_of_field
+from .types import MOMENTS, NUMBERS, TIMESTAMP, formula_of, selected, type_of, type_of_elements, type_of_field
 
 SPACED = "replace(replace(json_pretty({0}, ''), ',' || char(10), ', '), char(10), '')"
 """The template that adds the spaces of PostgreSQL's text to a canonical text."""
@@ -49,6 +47,10 @@ def is_cheap(node: Any) -> bool:
 
 
 def _is_canonical(node: Any) -> bool:
+    if (formula := formula_of(node)) is not None:
+        return _is_canonical(formula)
+    if hasattr(node, "is_canonical"):
+        return bool(node.is_canonical)
     if isinstance(node, Case):
         return all(map(_is_canonical, [node.default, *(each.result for each in node.cases)]))
     if isinstance(node, Coalesce | NullIf | ExpressionWrapper | DatabaseDefault):
@@ -69,12 +71,7 @@ def document(node: Any, compiler: Any) -> Sql:
             node.value if isinstance(node.value, str) else compiler.connection.ops.adapt_json_value(node.value, None)
         )
         return parameter(computed(jsonb.canonical, text))
-    sql = compiler.compile(node)
-    if re.search("-(?!>)", masked(sql[0])) and type_of(node).kind != "text":
-        # PostgreSQL's `-` removes a key, and SQLite's gives a number. The error of pg1_json quotes its argument.
-        advice = "'raw SQL with - gave a number; use json_remove() for a key'"
-        return fill(f"pg1_json(iif(typeof({{0}}) IN ('integer', 'real'), {advice}, {{0}}))", sql)
-    return fill("pg1_json({0})", sql)
+    return fill("pg1_json({0})", compiler.compile(node))
 
 
 def constant(value: Any, lookup: Any, compiler: Any) -> str:

@@ -12,7 +12,7 @@ from functools import lru_cache
 from itertools import groupby
 from typing import Any, Final
 
-from django.db.models import Func, Q, functions
+from django.db.models import Q, functions
 from django.db.models.expressions import RawSQL
 
 from ....core.sqlite.text import masked
@@ -21,8 +21,6 @@ from . import formulas, zones
 
 FRACTION: Final = "ifnull(nullif(substr(strftime('%f', 'now'), 3), '.000') || '000', '')"
 """The end of the time, spelled as Python does: with six digits after the point, or without a point."""
-CLOCKS: Final = {"current_timestamp": "{0}", "current_date": "substr({0}, 1, 10)", "current_time": "substr({0}, 12)"}
-"""The templates that give the value of each keyword for the present time."""
 
 _FIRST_YEAR = 2025
 _REGULAR_YEAR = 2088
@@ -77,7 +75,7 @@ def reads_clock(node: Any) -> bool:
         return any(map(reads_clock, node.children if isinstance(node, Q) else node))
     if not hasattr(node, "get_source_expressions"):
         return False
-    sql = node.sql if isinstance(node, RawSQL) else formulas.template_of(node) if isinstance(node, Func) else None
+    sql = node.sql if isinstance(node, RawSQL) else formulas.filled_template(node, ["operand"])
     if isinstance(node, functions.Now) or _CLOCK.search(masked(sql or "")):
         return True
     return reads_clock(node.get_source_expressions()) or reads_clock(getattr(node, "rhs", None))

@@ -1,50 +1,57 @@
-"""Expressions whose SQL a project or a library writes: the few that are translated, and warnings about others."""
+"""Expressions whose SQL a project or a library writes. Each gets the SQL of its formula, or else keeps SQLite's."""
 
 from __future__ import annotations
 
-import logging
 import re
-from copy import copy
-from functools import lru_cache
-from operator import is_
 from typing import Any
 
 from django.db import models
 from django.db.models import lookups
-from django.db.models.expressions import Col, ExpressionList, RawSQL
+from django.db.models.expressions import Col, ExpressionList
 from django.db.models.sql.where import ExtraWhere
 
-from ....core.sqlite.text import masked
-from ..containers import field_of, is_container
-from ..raw import entry
-from ..raw.authors import is_within_as_sqlite
-from ..raw.values import Use
-from ..translations import Sql, translates, writes_own_sql
-from . import calls, everyday, formulas, types
-from .sql import COMPARISONS, Rewritten, by_django, fill, ordinary, refusal, replaced, used_for
-
-logger = logging.getLogger("django_raftsqlite.postgresql")
+from ...compiler import WithinLimits
+from ..containers import field_of
+from ..reader.nodes import Row
+from ..reader.values import as_sqlites
+from ..translations import Sql, has_sql_for_sqlite, is_sites, translates
+from . import formulas, types
+from .sql import COMPARISONS, Rewritten, by_django, fill, ordinary, replaced
 
 
+@translates(ExtraWhere)
 def translation(node: Any, compiler: Any) -> Sql | None:
-    """Return the SQL of a node that writes its own, or None if the node's SQL is sent as it is."""
-    if (found := everyday.translation(node, compiler)) is not None:
-        return found
-    if isinstance(node, models.Func):
-        if (formula := types.formula_of(node)) is not None:
-            return ordinary(formula, compiler)
-        text = masked(formulas.template_of(node) or str(node.function) + "(")
-        operands = node.source_expressions
-        _refuse_operators_on_containers(text, operands)
-    elif isinstance(node, models.Subquery):
-        text = masked(node.template)
-        operands = []
-    else:
+    """Return the SQL of a site's node, or None for a window of SQLite's function, or a condition of our own."""
+    if not is_sites(node):
         return None
-    found_in_text = formulas.INEXACT.search(re.sub(r"%(\(\w+\))?s|(?i:\bcast\b)", "", text))
-    if found_in_text and any(isinstance(field_of(each), models.DecimalField) for each in (node, *operands)):
-        _warn_of_floats(type(node).__name__, found_in_text[0].rstrip("( "))
-    return None
+    if (formula := types.formula_of(node)) is not None:
+        return ordinary(formula, compiler)
+    return None if type(node) is models.Window else _as_written(node, compiler)
+
+
+def _as_written(node: Any, compiler: Any) -> Sql:
+    """Return SQLite's SQL. Only its parameters get the ORM's spelling."""
+    reader = formulas.reader.get()
+    before = reader.for_sqlite
+    reader.for_sqlite = node if has_sql_for_sqlite(node.__class__) else before
+    try:
+        sql, params = WithinLimits.compile(compiler, node)
+    finally:
+        reader.for_sqlite = before
+    return sql, [as_sqlites(each, compiler.connection) for each in params]
+
+
+@translates(*COMPARISONS)
+def _with_rows(node: Any, compiler: Any) -> Sql | None:
+    """Read a whole comparison if a site's SQL gives it a row, or the list or the subquery of `in`."""
+    lhs = types.without_wrappers(node.lhs)
+    rhs = types.without_wrappers(node.rhs)
+    left, right = map(types.formula_of, (lhs, rhs))
+    has_set = right is not None and isinstance(node, lookups.In)
+    if not (has_set or isinstance(left, Row) or isinstance(right, Row)):
+        return None
+    formula = formulas.reader.get().read(replaced(node, lhs=lhs, rhs=rhs))
+    return None if formula is None else ordinary(formula, compiler)
 
 
 @translates(models.Value)
@@ -52,43 +59,10 @@ def _constant(node: Any, compiler: Any) -> Sql | None:
     return compiler.compile(models.Value(node.value)) if types.is_untyped(node) else None
 
 
-@translates(RawSQL, ExtraWhere)
-def _raw(node: Any, compiler: Any) -> Sql | None:
-    """Give raw SQL the ORM's values, patterns and orders. Refuse what SQLite would compute in another way."""
-    if getattr(node, "is_prepared", False):
-        return None
-    connection = compiler.connection
-    texts = [node.sql] if isinstance(node, RawSQL) else node.sqls
-    # The conditions of one extra() share their parameters.
-    text = texts[0] if len(texts) == 1 else " AND ".join(f"({each})" for each in texts)
-    if is_within_as_sqlite():
-        prepared = entry.as_it_is(text)
-    else:
-        prepared = entry.expression(text, connection, compiler.query, Use(*getattr(node, "use", ())))
-    params = prepared.parameters(node.params, connection)
-    if prepared.sql == text and all(map(is_, params or (), node.params or ())):
-        return None
-    node = copy(node)
-    vars(node).update(sql=prepared.sql, sqls=[prepared.sql], params=params, is_prepared=True)
-    found: Sql = compiler.compile(node)
-    return found
-
-
-@translates(*COMPARISONS)
-def _comparison_with_raw(node: Any, compiler: Any) -> Sql | None:
-    """Tell raw SQL with which column it is compared."""
-    if type(node.rhs) is not RawSQL or type(node.lhs) is not Col or not compiler.query.alias_cols:
-        return None
-    if (rhs := used_for(node.rhs, node.lhs.target, is_assigned=False)) is node.rhs:
-        return None
-    found: Sql = compiler.compile(replaced(node, rhs=rhs))
-    return found
-
-
 def _may_be_number(node: Any) -> bool:
-    """Return whether a node's value comes from a project's Func whose type is neither declared nor known."""
-    if isinstance(node, models.Func) and writes_own_sql(node):
-        return calls.is_inferred(node) and not calls.function_of(node)
+    """Return whether a node's value comes from a site's Func whose type is neither declared nor known."""
+    if isinstance(node, models.Func) and is_sites(node):
+        return formulas.is_inferred(node) and not types.has_known_formula(node)
     return any(map(_may_be_number, types.passed_on(node)))
 
 
@@ -126,19 +100,3 @@ def _comparison_with_digits(node: Any, compiler: Any) -> Sql | None:
         template = "({1} OR {2} AND typeof({0}) <> 'text')"  # an index serves this
     of_texts = by_django(node, compiler) if is_raw else compiler.compile(as_text)  # raw SQL keeps SQLite's order
     return fill(template, ordinary(node.lhs, compiler), of_texts, by_django(as_number, compiler))
-
-
-def _refuse_operators_on_containers(text: str, operands: list[Any]) -> None:
-    for place, symbol in re.findall(r"\b_(\d+)\s*(-(?!>)|\|\|(?=\s*_\d))", text):
-        if any(is_container(field_of(each)) for each in operands[int(place) :][:1]):
-            raise refusal(f"the operator {symbol} on JSON or arrays", "Give the expression a method as_sqlite().")
-
-
-@lru_cache(maxsize=1024)
-def _warn_of_floats(name: str, operation: str) -> None:
-    logger.warning(
-        "The SQL of a %s has %s and decimals. SQLite computes raw SQL in floats and integers, so the result can "
-        "differ from PostgreSQL's. Use Django's own expressions, such as F() and Round(), which are exact.",
-        name,
-        operation,
-    )

@@ -144,6 +144,8 @@ def may_repeat(node: Any) -> bool:
 
 
 def _is_known(node: Any) -> bool:
+    if getattr(node, "is_predictable", False) or getattr(node, "is_simple", False):
+        return True
     is_djangos = type(node).__module__.startswith("django.db.") and type(node).__name__ not in _UNPREDICTABLE
     return (is_djangos or isinstance(node, Rewritten | Col)) and not is_customized(node)
 
@@ -163,7 +165,7 @@ def once(template: str, *parts: Sql) -> Sql:
 def repeating(template: str, nodes: list[Any], *parts: Sql) -> Sql | None:
     """Fill a template that repeats the SQL of some nodes. Return None if one call of Python is the better way."""
     inner = [each for node in nodes for each in walk(node)]
-    if not any(isinstance(each, Col | Ref | models.sql.Query | models.Aggregate) for each in inner):
+    if not any(map(_depends_on_row, inner)):
         return None  # SQLite computes a constant only once
     if all(isinstance(node, Col | Ref | models.Value | models.functions.Now) for node in nodes):
         return fill(template, *parts)
@@ -171,6 +173,10 @@ def repeating(template: str, nodes: list[Any], *parts: Sql) -> Sql | None:
         return once(template, *parts) if all(map(_is_known, inner)) else None  # raw SQL may hide an aggregate
     found = with_literals(fill(template, *parts))
     return found if all(map(may_repeat, nodes)) and is_short(found) else None
+
+
+def _depends_on_row(node: Any) -> bool:
+    return isinstance(node, Col | Ref | models.sql.Query | models.Aggregate) or getattr(node, "is_derived", False)
 
 
 def with_literals(part: Sql) -> Sql:

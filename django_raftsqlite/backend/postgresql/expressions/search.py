@@ -15,7 +15,7 @@ from django.db.models.expressions import Col
 
 from ...functions.search import QUERY_FUNCTIONS, configurations, queries, ranks, vectors
 from ..translations import Sql, translates
-from . import formulas, types
+from . import types
 from .float4 import function_name
 from .rewriting import may_rewrite
 from .sql import Rewritten, argument, call, fill, refusal
@@ -163,8 +163,15 @@ def call_by_name(name: str, nodes: list[Any], compiler: Any) -> Sql:
     return write(name, nodes, compiler)
 
 
-def plain_call(node: Any, compiler: Any) -> Sql | None:
-    """Translate a Func that does nothing but call one of these functions. Return None for any other node."""
-    if not isinstance(node, models.Func) or (name := function_name(node)) not in _FUNCTIONS:
-        return None
-    return call_by_name(name, node.source_expressions, compiler) if formulas.plain_call(node) == name else None
+class SearchCall(models.Func):
+    """A call of one of these functions in a site's own SQL."""
+
+    def __init__(self, name: str, field: Any, *arguments: Any) -> None:
+        super().__init__(*arguments, output_field=field)
+        self.function = name
+
+
+@translates(SearchCall)
+def plain_call(node: Any, compiler: Any) -> Sql:
+    """Translate a Func that does nothing but call one of these functions."""
+    return call_by_name(function_name(node), node.source_expressions, compiler)

@@ -10,18 +10,30 @@ from typing import Any, Final
 from django.core.exceptions import EmptyResultSet, FullResultSet
 from django.db import NotSupportedError, models
 from django.db.models import lookups
-from django.db.models.expressions import Col, CombinedExpression, ExpressionList, RawSQL, Ref
+from django.db.models.expressions import Col, CombinedExpression, ExpressionList, Ref
 
 from ...compiler import regrouped
 from ..translations import Sql
 from .dialects import dialect
-from .types import OTHER, declared_field, type_of, type_of_field, with_branches
+from .types import declared_field, with_branches
 
 Writer = Callable[[Any, Any], Sql]
 """A function that returns the SQL of a node, given the node and a compiler."""
 
 NO_COLLATION: Final = "({0} COLLATE BINARY)"
 """A template that keeps the collation of a call's argument from applying to the expressions around the call."""
+
+RANDOM_UUID: Final = (
+    "lower(hex(randomblob(6)) || 4 || substr(hex(randomblob(2)), 2) || substr('89ab', 1 + (random() & 3), 1)"
+    " || substr(hex(randomblob(8)), 2))"
+)
+"""The SQL of a UUID of version 4."""
+
+ONLY_VALUE: Final = (
+    '(WITH "the rows"("the value") AS {0} '
+    'SELECT CASE count(*) WHEN 0 THEN NULL WHEN 1 THEN "the value" ELSE pg1_too_many_rows() END FROM "the rows")'
+)
+"""The template for a subquery that stands for one value. It fails for several rows, of which SQLite takes the first."""
 
 OPERATORS: Final[dict[type, str]] = {
     lookups.GreaterThan: ">",
@@ -89,7 +101,7 @@ def is_repeatable(nodes: list[Any], *parts: Sql) -> bool:
 def _is_simple(node: Any) -> bool:
     if isinstance(node, CombinedExpression | models.ExpressionWrapper | models.functions.Cast):
         return all(map(_is_simple, node.get_source_expressions()))
-    return isinstance(node, Col | Ref | models.Value)
+    return isinstance(node, Col | Ref | models.Value) or getattr(node, "is_simple", False)
 
 
 def replaced(node: Any, **attributes: Any) -> Any:
@@ -162,12 +174,3 @@ class Rewritten(models.Expression):
 
     def as_sql(self, compiler: Any, connection: Any) -> Any:  # noqa: ARG002 - Django's signature
         return self.write(self.node, compiler)
-
-
-def used_for(node: Any, field: Any, *, is_assigned: bool) -> Any:
-    """Return a ``RawSQL`` without a type that knows the field whose spelling its value needs, or any other node."""
-    if type(node) is not RawSQL or hasattr(node, "use") or type_of(node) != OTHER:
-        return node
-    if type_of_field(field).kind not in {"date", "datetime", "time", "uuid", "boolean"}:
-        return node
-    return replaced(node, use=(field, is_assigned))

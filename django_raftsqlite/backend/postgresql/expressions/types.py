@@ -23,9 +23,9 @@ from django.db.models.sql import Query
 
 from ...functions.decimals import checked, places_of
 from ..table import KINDS
-from ..translations import is_customized, stock_bases, writes_own_sql
-from . import calls, formulas
+from ..translations import is_customized, is_sites, stock_bases
 from .dialects import dialect
+from .formulas import djangos_field, is_inferred, reader
 from .memo import memoized
 
 
@@ -90,37 +90,33 @@ def type_of_field(field: Any) -> Type:
     if not isinstance(field, models.Field):
         return OTHER
     field = column_field(field)
-    found = _KINDS.get(field.get_internal_type(), OTHER)
+    found: Type = getattr(field, "postgresql_type", None) or _KINDS.get(field.get_internal_type(), OTHER)
     return Type("numeric", getattr(field, "decimal_places", None)) if found == NUMERIC else found
 
 
 def declared_field(node: Any) -> Any:
-    """Return a node's ``output_field``, or None. For a call of an everyday function, return that of its result."""
+    """Return a node's ``output_field``, or None. For a site's own SQL, return a field for the type that it has."""
     if type(node) is models.Value and is_untyped(node):
-        return calls.djangos_field(models.Value(node.value))
-    return _field_of_call(node) if isinstance(node, _MAY_CALL) and writes_own_sql(node) else calls.djangos_field(node)
+        return djangos_field(models.Value(node.value))
+    return _field_of_formula(node) if formula_of(node) is not None else djangos_field(node)
 
 
 def is_untyped(constant: Any) -> bool:
-    """Return whether a Value only has the field of a raw call beside it. PostgreSQL then sees a plain literal."""
-    field = type(calls.djangos_field(constant))
+    """Return whether a Value only has the field of raw SQL beside it. PostgreSQL then sees a plain literal."""
+    field = type(djangos_field(constant))
     is_number = field is models.DurationField and re.fullmatch(r"[-+.\deE ]+", str(constant.value))
     return bool(is_number) or (field is models.Field and constant.value is not None)
 
 
-@memoized
-def _field_of_call(node: Any) -> Any:
-    field = calls.djangos_field(node)
-    if not (name := calls.function_of(node)):
-        return calls.COUNT if calls.is_untyped_count(node) else field
-    result = calls.result_of(name, map(declared_field, getattr(node, "source_expressions", ())))
-    declared = type_of_field(field).kind
-    kind = type_of_field(result).kind
-    stays = not calls.is_inferred(node) and (declared in {kind, "other"} or (declared, kind) == ("date", "datetime"))
-    return field if result is None or stays or calls.is_the_projects(name) else result
-
-
-_MAY_CALL: Final = (models.Func, RawSQL)
+def _field_of_formula(node: Any) -> Any:
+    field = djangos_field(node)
+    if not has_known_formula(node):
+        return field
+    found = declared_field(formula_of(node))
+    kinds = {type_of_field(field).kind, type_of_field(found).kind}
+    # Django decides by a declared number or moment how it casts, and whether it converts to a time zone.
+    is_alike = kinds <= {*NUMBERS} or kinds <= {*MOMENTS}
+    return field if found is None or (is_alike and not is_inferred(node)) else found
 
 
 def type_of(node: Any) -> Type:
@@ -143,35 +139,23 @@ def _type_of(node: Any) -> Type:
 
 
 def _has_unknown_places(node: Any) -> bool:
-    """Return whether a node is raw SQL. Its field may only be inherited, so the result must not be rounded."""
-    if not isinstance(node, RawSQL | models.Func | models.Subquery) or not writes_own_sql(node):
-        return False
-    if isinstance(node, RawSQL):
-        return True
-    # Rounding a plain sum to the places of its terms removes the errors of floats.
-    function = node.extra.get("function", getattr(node, "function", ""))
-    words = f"{node.extra.get('template', node.template)} {function} {node.extra.get('aggregate', '')}"
-    return not _KEEPS_PLACES.search(words) or bool(_ADDS_PLACES.search(words))
-
-
-_KEEPS_PLACES: Final = re.compile(r"\b(sum|min|max|abs)\b", re.IGNORECASE)
-_ADDS_PLACES: Final = re.compile(r"[*/]|\d\.\d|\bavg\b", re.IGNORECASE)
+    """Return whether a node is SQL for SQLite. Its field may only be inherited, so the result must not be rounded."""
+    return isinstance(node, RawSQL | models.Func | models.Subquery) and is_sites(node)
 
 
 class Formula:
-    """The key in the tables of rules for a project's own Func that :func:`formula_of` can read."""
+    """The key in the tables of rules for a site's node that has a formula."""
 
 
 def formula_of(node: Any) -> Any:
-    """Return Django's expression for a project's own Func that computes a `numeric`, or else None."""
-    return _formula_of(node) if isinstance(node, models.Func) and writes_own_sql(node) else None
+    """Return a site's own SQL in Django's expressions. Return None if it is SQLite's, and for any other node."""
+    return dialect.get().formula_of(node) if is_sites(node) else None
 
 
-@memoized
-def _formula_of(node: Any) -> Any:
-    found = formulas.expression_of(node)
-    kinds = {type_of(each).kind for each in node.source_expressions} if found is not None else {"other"}
-    return found if kinds <= {"integer", "numeric"} and type_of(found).kind == "numeric" else None
+def has_known_formula(node: Any) -> bool:
+    """Return whether a node has a formula whose type is known, unlike that of a project's function."""
+    formula = formula_of(node)
+    return formula is not None and (type_of(formula) not in {OTHER, UNKNOWN} or _is_array(formula))
 
 
 def rule_for(rules: dict[type, Any], node: Any) -> Any:
@@ -259,7 +243,10 @@ def selected(query: Any) -> list[Any]:
     """Return the first column of a subquery, once for each part of a union."""
     if query.combinator and not any(part.default_cols for part in query.combined_queries):
         return [column for part in query.combined_queries for column in selected(part)]
-    return [*query.select, *query.annotation_select.values()][:1]
+    found = [*query.select, *query.annotation_select.values()][:1]
+    if query.annotations and (present := reader.get()) is not None:
+        present.read_within(query, found)
+    return found
 
 
 WRAPPED: Final[dict[type, Callable[[Any], Any]]] = {
@@ -273,15 +260,24 @@ WRAPPED: Final[dict[type, Callable[[Any], Any]]] = {
 """For each node that stands for another one, the function that returns the other one."""
 
 
-def unwrapped(node: Any) -> Any:
+def without_wrappers(node: Any) -> Any:
     """Return the node within any ExpressionWrapper."""
-    return unwrapped(node.expression) if type(node) is models.ExpressionWrapper else node
+    return without_wrappers(node.expression) if type(node) is models.ExpressionWrapper else node
+
+
+def unwrapped(node: Any) -> Any:
+    """Return the node within any ExpressionWrapper, and the formula in place of a site's node."""
+    node = without_wrappers(node)
+    formula = formula_of(node)
+    return node if formula is None else unwrapped(formula)
 
 
 def passed_on(node: Any) -> list[Any]:
     """Return the expressions from which a node takes its value unchanged."""
     if isinstance(node, Query):
         return selected(node)
+    if (formula := formula_of(node)) is not None:
+        return [formula]
     if isinstance(node, CHOOSING):
         return branches(node)
     inner = rule_for(WRAPPED, node)
@@ -290,8 +286,15 @@ def passed_on(node: Any) -> list[Any]:
 
 def _wrapped(node: Any) -> Type | None:
     inner = rule_for(WRAPPED, node)(node)
-    found = OTHER if inner is None else type_of(inner)
-    return None if found in {OTHER, UNKNOWN} else found
+    found = OTHER if inner is None or (_is_guessed(inner) and not is_inferred(node)) else type_of(inner)
+    return None if found == OTHER or (found == UNKNOWN and not is_sites(node)) else found
+
+
+def _is_guessed(node: Any) -> bool:
+    """Return whether a node's type is only that of its operands, although its SQL may give any other."""
+    if isinstance(node, Query):
+        return any(map(_is_guessed, selected(node)))
+    return isinstance(node, models.Func) and is_sites(node) and is_inferred(node) and not has_known_formula(node)
 
 
 def _of_branches(nodes: list[Any]) -> Type | None:
@@ -359,15 +362,14 @@ def _types_in_list(value: Any) -> set[Type]:
 
 def _sources_of_elements(array: Any) -> list[Any]:
     """Return the values and the other arrays of which an array is made, or none if only its field tells its type."""
+    if formula_of(array) is not None:
+        return passed_on(array)
     if getattr(array, "function", None) == "ARRAY_AGG":
         return [array.source_expressions[0]]
     if str(getattr(array, "template", "")).startswith("ARRAY(") and hasattr(array, "query"):
         return [array.query]
     if _is_subscript(array):
         return [array.lhs]
-    if isinstance(array, models.Func) and calls.function_of(array) in calls.OF_ARGUMENT:
-        adds_all = formulas.plain_call(array) in {"array_append", "array_cat"}
-        return [each for each in array.source_expressions if adds_all or _is_array(each)]
     return passed_on(array)
 
 

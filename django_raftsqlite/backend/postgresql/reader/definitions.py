@@ -1,0 +1,173 @@
+"""Reads the queries and the expressions within CREATE and ALTER. The rest of such a statement stays SQLite's.
+
+The parser says where a constraint begins, but not where anything ends. So SQLite's tokens give the ends.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from itertools import pairwise
+from typing import Any, Final, TypeAlias
+
+from django.db.models.sql import Query
+
+from ....core.sqlite.text import Token, located_tokens, outer_tokens
+from ..translations import Sql
+from .conversions import canonical, resolved
+from .datatypes import BUILT_JSONB, field_of_value, name_of_type
+from .errors import OnlyForSqlite, unsupported
+from .expressions import constant_value, read
+from .nodes import value_sql
+from .parameters import inlined
+from .parser import Tree, name_of, nodes_of, words
+from .rows import aliased
+from .scopes import Column, Relation, Scope, TableRelation, column_of
+from .selects import read_select
+from .sources import table_named
+from .tables import field_of_declared, named
+
+Edit: TypeAlias = tuple[int, int, str]
+"""The start and the end of a part of the text, and the SQL that replaces it."""
+
+_SERIALS: Final = frozenset(("serial", "serial2", "serial4", "serial8", "smallserial", "bigserial"))
+
+
+def stored_expression(tree: Tree, relation: Relation, scope: Scope) -> str:
+    """Return an expression on one table's columns in the SQL that a schema stores, which has no parameters."""
+    if isinstance(relation, TableRelation):
+        relation = TableRelation(str(relation.name), None, relation.table)
+    compiler = Query(None, alias_cols=False).get_compiler(connection=scope.reading.connection)
+    parameters = scope.reading.parameters.as_constants()
+    own = Scope(replace(scope.reading, compiler=compiler, parameters=parameters), relations=[relation])
+    return inlined(value_sql(resolved(read(tree, own)), compiler), with_floats=True)[0]
+
+
+def read_definition(kind: str, tree: Tree, text: str, scope: Scope) -> Sql:
+    """Return a CREATE or an ALTER, given the kind and the parts of its tree, and its text."""
+    edits = sorted(_EDITS[kind](tree, text, scope)) if kind in _EDITS else []
+    if not edits:
+        raise OnlyForSqlite
+    parts = []
+    position = 0
+    for start, end, sql in edits:
+        parts += [text[position:start].replace("%", "%%"), sql]
+        position = end
+    return "".join([*parts, text[position:].replace("%", "%%")]), []
+
+
+def _after_keyword(text: str, keyword: str) -> int:
+    """Return where the first of a keyword ends that is not within parentheses."""
+    return next(start + len(keyword) for start, token in outer_tokens(text) if token.text.upper() == keyword)
+
+
+def _query(tree: Tree, text: str, scope: Scope, *, lists_types: bool) -> Iterator[Edit]:
+    if (
+        "SelectStmt" not in tree["query"]
+        or "skipData" in tree.get("into", ())
+        or tree.get("withCheckOption", "NO_CHECK_OPTION") != "NO_CHECK_OPTION"
+    ):
+        return
+    constants = Scope(replace(scope.reading, parameters=scope.reading.parameters.as_constants()))
+    select = read_select(tree["query"]["SelectStmt"], constants).for_new_values().computed_once()
+    nodes = [canonical(each) if field_of_value(each) is BUILT_JSONB else each for each in select.nodes]
+    columns = aliased(
+        [value_sql(each, scope.reading.compiler) for each in nodes], [each.name for each in select.columns]
+    )
+    comment = f"/* types: {' '.join(name_of_type(field_of_value(each)) for each in nodes)} */ " if lists_types else ""
+    yield _after_keyword(text, "AS"), len(text), f" {comment}{inlined(select.sql(columns), with_floats=True)[0]}"
+
+
+def _parenthesis_after(tokens: Sequence[tuple[int, Token]], position: int) -> tuple[int, int]:
+    """Return the positions of the first opening parenthesis from a position on, and of its closing one."""
+    opened = []
+    for start, token in tokens:
+        if start >= position and token.text == "(":
+            opened.append(start)
+        elif opened and token.text == ")":
+            if len(opened) == 1:
+                return opened[0], start
+            opened.pop()
+    raise OnlyForSqlite
+
+
+def _target(relation: Tree, scope: Scope) -> TableRelation:
+    table = table_named(relation, scope)
+    assert table is not None
+    return TableRelation(relation["relname"], None, table)
+
+
+def _index(tree: Tree, text: str, scope: Scope) -> Iterator[Edit]:
+    elements = [each["IndexElem"] for each in tree["indexParams"]]
+    if "whereClause" not in tree and not any("expr" in each for each in elements):
+        return
+    relation = _target(tree["relation"], scope)
+    tokens = list(located_tokens(text))
+    opening, closing = _parenthesis_after(tokens, 0)
+    inner = text[opening + 1 : closing]
+    commas = [opening + 1 + start for start, token in outer_tokens(inner) if token.text == ","]
+    for element, (before, _) in zip(elements, pairwise([opening, *commas, closing]), strict=True):
+        if "expr" in element:
+            yield (
+                before + 1,
+                _parenthesis_after(tokens, before + 1)[1] + 1,
+                stored_expression(element["expr"], relation, scope),
+            )
+    if "whereClause" in tree:
+        yield _after_keyword(text, "WHERE"), len(text), f" {stored_expression(tree['whereClause'], relation, scope)}"
+
+
+def _declared_column(definition: Tree) -> Column:
+    type_name = definition.get("typeName", {"names": []})
+    sizes = ",".join(str(constant_value(each.get("A_Const", {}))) for each in type_name.get("typmods", ()))
+    declared_type = f"{name_of(type_name['names'])}{sizes and f'({sizes})'}{'[]' * ('arrayBounds' in type_name)}"
+    return Column(
+        definition["colname"], column_of(None, named(field_of_declared(declared_type), definition["colname"]))
+    )
+
+
+def _table(tree: Tree, text: str, scope: Scope) -> Iterator[Edit]:
+    nodes = list(nodes_of(tree.get("tableElts") or tree.get("cmds") or []))
+    definitions = [parts for kind, parts in nodes if kind == "ColumnDef"]
+    name = tree["relation"]["relname"]
+    is_models = "cmds" not in tree and scope.reading.catalog.has_model(name)  # `migrate` says how to mend that table
+    for each in definitions:
+        if (
+            not is_models
+            and (type_name := words(each.get("typeName", {}).get("names", [])))
+            and type_name[-1] in _SERIALS
+        ):
+            raise unsupported(f"the type {type_name[-1]}, which gives no numbers here, unlike integer PRIMARY KEY,")
+    constraints = [parts for kind, parts in nodes if kind == "Constraint" and "raw_expr" in parts]
+    if not constraints:
+        return
+    present = _target(tree["relation"], scope).columns() if "cmds" in tree else []
+    relation = Relation(name, None, [*present, *map(_declared_column, definitions)])
+    tokens = list(located_tokens(text))
+    encoded = text.encode()
+    for each in constraints:
+        if span := _span_of_expression(each, tokens, len(encoded[: each["location"]].decode())):
+            yield *span, f"({stored_expression(each['raw_expr'], relation, scope)})"
+
+
+def _span_of_expression(
+    constraint: Tree, tokens: Sequence[tuple[int, Token]], position: int
+) -> tuple[int, int] | None:
+    """Return where a constraint's expression stands, or None for a default that SQLite takes as it is."""
+    if constraint["contype"] == "CONSTR_DEFAULT":
+        following = [(start, token) for start, token in tokens if start >= position]
+        keyword = next(place for place, (_, token) in enumerate(following) if token.text.upper() == "DEFAULT")
+        start, token = following[keyword + 1]
+        if token.text != "(":
+            return (start, start + len(token.text)) if "SQLValueFunction" in constraint["raw_expr"] else None
+    opening, closing = _parenthesis_after(tokens, position)
+    return opening, closing + 1
+
+
+_EDITS: Final[dict[str, Any]] = {
+    "ViewStmt": lambda *arguments: _query(*arguments, lists_types=True),
+    "CreateTableAsStmt": lambda *arguments: _query(*arguments, lists_types=False),
+    "IndexStmt": _index,
+    "CreateStmt": _table,
+    "AlterTableStmt": _table,
+}

@@ -1,0 +1,70 @@
+"""Chooses among a function's signatures, and converts the arguments for the chosen one.
+
+A signature lists the kinds of the arguments, as in "text integer". Three dots repeat the last kind. Beside the kinds
+of the table there are "number" and "moment", which keep an argument's own type, and "any".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, TypeAlias
+
+from ..expressions.types import MOMENTS, NUMBERS
+from . import datatypes
+from .conversions import converted, converts
+from .errors import invalid
+from .nodes import kind, operand
+
+Signatures: TypeAlias = Mapping[str, Callable[..., Any]]
+"""For each signature of a function, what builds its expression. The first signature that fits is chosen."""
+
+_FIELDS: Final = {
+    "integer": datatypes.INTEGER,
+    "numeric": datatypes.NUMERIC,
+    "float": datatypes.FLOAT,
+    "number": datatypes.FLOAT,
+    "text": datatypes.TEXT,
+    "boolean": datatypes.BOOLEAN,
+    "binary": datatypes.BINARY,
+    "date": datatypes.DATE,
+    "datetime": datatypes.DATETIME,
+    "moment": datatypes.DATETIME,
+    "time": datatypes.TIME,
+    "duration": datatypes.DURATION,
+    "json": datatypes.JSONB,
+    "array": datatypes.TEXTS,
+}
+_KEPT: Final = {"number": NUMBERS, "moment": MOMENTS, "array": ("array",)}
+
+
+def _wanted(signature: str, count: int) -> list[str] | None:
+    """Return the kind of each of so many arguments, or None if a signature takes another number of them."""
+    wanted = signature.split()
+    if wanted[-1:] == ["..."]:
+        *fixed, repeated, _ = wanted
+        return [*fixed, *[repeated] * (count - len(fixed))] if count >= len(fixed) else None
+    return wanted if len(wanted) == count else None
+
+
+def takes(signatures: Signatures, count: int) -> bool:
+    """Return whether a function takes so many arguments."""
+    return any(_wanted(each, count) is not None for each in signatures)
+
+
+def _fits(node: Any, wanted: str) -> bool:
+    return wanted == "any" or any(converts(kind(node), each) for each in _KEPT.get(wanted, (wanted,)))
+
+
+def _argument(node: Any, wanted: str) -> Any:
+    return (
+        operand(node) if wanted == "any" or kind(node) in _KEPT.get(wanted, ()) else converted(node, _FIELDS[wanted])
+    )
+
+
+def choose(name: str, signatures: Signatures, nodes: Sequence[Any]) -> tuple[Callable[..., Any], list[Any]]:
+    """Return the builder for a call, and its converted arguments. Raise ProgrammingError if no signature fits."""
+    for signature, build in signatures.items():
+        wanted = _wanted(signature, len(nodes))
+        if wanted is not None and all(map(_fits, nodes, wanted)):
+            return build, list(map(_argument, nodes, wanted))
+    raise invalid(f"function {name}({', '.join(datatypes.shown(kind(each)) for each in nodes)}) does not exist")

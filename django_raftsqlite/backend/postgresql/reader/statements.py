@@ -1,0 +1,213 @@
+"""Prepares a cursor's statement for SQLite. Each text is read once, and again only for parameters of other types."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from django.conf import settings
+from django.db import NotSupportedError, ProgrammingError
+from django.db.models.sql import UpdateQuery
+from django.db.models.sql.datastructures import BaseTable
+
+from ....core.sqlite.text import first_word, located_tokens
+from ...migrating import skipping
+from ..expressions.memo import with_memo
+from ..expressions.wide_decimals import rounds
+from . import results, sqlites
+from .conversions import resolved
+from .datatypes import field_of_value
+from .definitions import read_definition
+from .errors import OnlyForSqlite, naming, unsupported
+from .own_expressions import reading_within
+from .parameters import Guard, Parameters, bind, inlined
+from .parser import Tree, split
+from .results import Described
+from .scopes import Column, Reading, Scope
+from .selects import read_select
+from .tables import Catalog, Definition, current_definition, installed, local_definition
+from .texts import Parsed, Store, parse_with, tuples_among, values_of
+from .values import Unfit, as_sqlites
+from .writes import Statement, read_delete, read_insert, read_update
+
+_MOST_PLANS: Final = 16
+"""The most plans of one text, each for other types of parameters."""
+
+
+class Prepared(NamedTuple):
+    """What to give SQLite, in Django's style. A result has a ``description`` and ``fields``, if the text was read."""
+
+    sql: str
+    params: Any
+    description: tuple[Described, ...] | None = None
+    fields: Sequence[Any] = ()
+    locks_rows: bool = False
+
+    def converted(self, rows: Iterable[Any], connection: Any) -> Iterator[Any]:
+        """Yield the result's rows with psycopg's values."""
+        return results.converted(rows, self.fields, connection)
+
+
+class _Plan(NamedTuple):
+    """One reading of a text. ``prepared`` has slots among its parameters, and is None for SQLite's SQL.
+
+    The plan holds while the values of ``keys`` pass the ``guards``, the tables keep their ``definitions``, and the
+    ``functions`` still are, or are not, the project's.
+    """
+
+    prepared: Prepared | None
+    keys: Sequence[int | str] = ()
+    guards: Sequence[Guard] = ()
+    definitions: Mapping[str, Definition] = {}
+    functions: Mapping[str, bool] = {}
+
+    def is_current(self, connection: Any) -> bool:
+        return all(sqlites.is_projects(connection, name) == was for name, was in self.functions.items()) and all(
+            local_definition(connection, table) == was for table, was in self.definitions.items()
+        )
+
+    def bound(self, sql: str, params: Any, connection: Any) -> Prepared:
+        """Return the statement for an execution. Raise Unfit."""
+        if self.prepared is None:
+            return as_it_is(sql, params, connection)
+        with naming(sql):
+            return self.prepared._replace(
+                params=bind(self.prepared.params, self.guards, values_of(params, self.keys), connection)
+            )
+
+
+_plans: Final[Store[tuple[_Plan, ...]]] = Store(8_000_000)
+
+
+def as_it_is(sql: str, params: Any, connection: Any) -> Prepared:
+    """Return SQLite's SQL. Only its parameters get the ORM's spelling. The driver reports those of a wrong kind."""
+    if isinstance(params, Mapping):
+        return Prepared(sql, {name: as_sqlites(value, connection) for name, value in params.items()})
+    return Prepared(
+        sql, [as_sqlites(each, connection) for each in params] if isinstance(params, list | tuple) else params
+    )
+
+
+def prepare(sql: str, params: Any, connection: Any) -> Prepared:
+    """Return a site's statement as SQLite must run it."""
+    if hasattr(params, "__getitem__") and not isinstance(params, list | tuple | Mapping):
+        params = list(params)
+    if not isinstance(sql, str) or not isinstance(params, list | tuple | Mapping | None):
+        return Prepared(sql, params)  # the driver reports that
+    options = connection.collation, connection.timezone_name, settings.USE_TZ, rounds(connection)
+    key = sql, params is None, bool(params), tuples_among(params), options, installed()
+    is_migrating = skipping.is_migrating(connection)  # whose tables differ from today's models
+    plans = () if is_migrating else _plans.get(key) or ()
+    for plan in plans:
+        with suppress(Unfit):
+            if plan.is_current(connection):
+                return plan.bound(sql, params, connection)
+    if sqlites.says_so(sql):
+        plan, is_kept = _Plan(None), True
+    elif first_word(sql) == "EXPLAIN":
+        return _explained(sql, params, connection)
+    else:
+        with naming(sql):
+            plan, is_kept = _planned(sql, params, connection)
+    if is_kept and not is_migrating:
+        _plans.put(key, (plan, *plans)[:_MOST_PLANS], len(sql) + len(plan.prepared.sql if plan.prepared else ""))
+    return plan.bound(sql, params, connection)
+
+
+def _explained(sql: str, params: Any, connection: Any) -> Prepared:
+    """Return SQLite's EXPLAIN of a statement. Profilers also ask for that of the ORM's SQL, which need not be readable."""
+    tokens = located_tokens(sql)
+    start = next(
+        (start for start, token in tokens if token.text.upper() not in {"EXPLAIN", "QUERY", "PLAN"}), len(sql)
+    )
+    try:
+        prepared = prepare(sql[start:], params, connection)
+    except (NotSupportedError, ProgrammingError):
+        return as_it_is(sql, params, connection)
+    return Prepared(sql[:start] + prepared.sql, prepared.params)
+
+
+def _planned(sql: str, params: Any, connection: Any) -> tuple[_Plan, bool]:
+    """Return the plan for a text and these parameters, and whether it may be kept."""
+    try:
+        parsed = parse_with(sql, params)
+    except OnlyForSqlite:
+        return _Plan(None), True
+    catalog = Catalog(connection)
+    try:
+        plan = read_statement(parsed, params, catalog)
+    except ProgrammingError:
+        if not catalog.definitions or catalog.is_migrating:
+            raise
+        plan = read_statement(parsed, params, Catalog(connection, current_definition))  # this node may be behind
+    return plan, not parsed.has_values
+
+
+def new_compiler(connection: Any) -> Any:
+    """Return a compiler for the expressions of a statement. As that of an UPDATE, it rounds as the alias's options say."""
+    query: Any = UpdateQuery(None)
+    query.alias_map[""] = BaseTable("", "")  # to the translations, a query without any table is a part of a schema
+    return connection.ops.compiler("SQLCompiler")(query, connection, connection.alias)
+
+
+def read_statement(parsed: Parsed, params: Any, catalog: Catalog) -> _Plan:
+    """Read a parsed statement, with the tables of a catalog."""
+    connection = catalog.connection
+    functions: dict[str, bool] = {}
+
+    def is_projects(name: str) -> bool:
+        return functions.setdefault(name, sqlites.is_projects(connection, name))
+
+    # The driver refuses several statements, and a migration divides them.
+    if len(parsed.trees) != 1 or sqlites.names_sqlites(parsed.trees, connection, is_projects):
+        return _Plan(None, functions=functions)
+    parameters = Parameters(values_of(params, parsed.keys), connection, is_kept=True)
+    reading = Reading(connection, new_compiler(connection), parameters, catalog, read_select, is_projects)
+    catalog.types_in_view = partial(_types_in_view, connection)
+    try:
+        prepared = reading_within(reading.compiler, with_memo, _prepared, parsed, reading)
+    except OnlyForSqlite:
+        return _Plan(None, definitions=catalog.definitions, functions=functions)
+    return _Plan(prepared, parsed.keys, parameters.guards or (), catalog.definitions, functions)
+
+
+def _read_query(tree: Tree, scope: Scope) -> Statement:
+    select = read_select(tree, scope)
+    return Statement(select.result(), [Column(name, resolved(node)) for name, node in select.columns])
+
+
+READERS: Final[dict[str, Callable[[Tree, Scope], Statement]]] = {
+    "SelectStmt": _read_query,
+    "InsertStmt": read_insert,
+    "UpdateStmt": read_update,
+    "DeleteStmt": read_delete,
+}
+
+
+def _prepared(parsed: Parsed, reading: Reading) -> Prepared:
+    kind, tree = split(parsed.trees[0])
+    verb = first_word(parsed.text)
+    if verb in {"CREATE", "ALTER"}:
+        statement = Statement(read_definition(kind, tree, parsed.text, Scope(reading)))
+    elif kind in READERS:
+        with reading.connection.wrap_database_errors:
+            statement = READERS[kind](tree, Scope(reading))
+    else:
+        raise unsupported(f"the statement {verb}")
+    sql, params = inlined(statement.sql)
+    description = tuple(Described(each.name) for each in statement.columns) or None
+    return Prepared(
+        sql, params, description, [field_of_value(each.node) for each in statement.columns], reading.locks_rows
+    )
+
+
+def _types_in_view(connection: Any, definition: str) -> list[Any]:
+    """Return the types of a view that does not list them, or none if its SQL cannot be read."""
+    with suppress(OnlyForSqlite, NotSupportedError, ProgrammingError):
+        parsed = parse_with(definition, None)
+        query = parsed._replace(text="SELECT", trees=[parsed.trees[0]["ViewStmt"]["query"]])
+        prepared = None if sqlites.says_so(definition) else read_statement(query, None, Catalog(connection)).prepared
+        return list(prepared.fields) if prepared else []
+    return []

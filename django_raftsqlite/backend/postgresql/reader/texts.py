@@ -1,0 +1,96 @@
+"""Parses a text with its parameters, and keeps what is found out about texts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from decimal import Decimal
+from typing import Any, Generic, NamedTuple, TypeVar
+
+from ....core.sqlite.text import comments
+from .errors import OnlyForSqlite, invalid
+from .parser import Tree, Unparsable, nodes_of, numbered, parse
+
+_T = TypeVar("_T")
+
+
+class Store(Generic[_T]):
+    """Values by key, for texts of at most so many characters in all. When it is full, it begins anew.
+
+    Any thread may use it without a lock. A race only repeats some work, or miscounts a little.
+    """
+
+    def __init__(self, most_characters: int) -> None:
+        self._most = most_characters
+        self._characters = 0
+        self._values: dict[Hashable, _T] = {}
+        self.get: Callable[[Hashable], _T | None] = self._values.get
+
+    def put(self, key: Hashable, value: _T, characters: int) -> None:
+        size = characters + 200  # so that short texts count for their overhead too
+        if size > self._most:
+            return
+        if self._characters + size > self._most:
+            self._values.clear()
+            self._characters = 0
+        self._characters += size
+        self._values[key] = value
+
+
+class Parsed(NamedTuple):
+    """The trees of a ``text`` with numbered parameters. ``keys`` has the position or the name of each parameter.
+
+    The text ``has_values`` if a parameter stood within a string, so that its value is now a part of the text.
+    """
+
+    text: str
+    trees: list[Tree]
+    keys: tuple[int | str, ...]
+    has_values: bool = False
+
+
+def tuples_among(params: Any) -> tuple[int | str, ...]:
+    """Return the keys of the parameters that are tuples. psycopg2 writes such a one as `(a, b)`, for IN."""
+    pairs = params.items() if isinstance(params, Mapping) else enumerate(params or ())
+    has_any = tuple in set(map(type, params.values() if isinstance(params, Mapping) else params or ()))
+    return tuple(key for key, value in pairs if type(value) is tuple) if has_any else ()
+
+
+def parse_with(sql: str, params: Any) -> Parsed:
+    """Parse a text in Django's style. Raise OnlyForSqlite if PostgreSQL cannot, or if it has SQLite's placeholders."""
+    written = dict.fromkeys(tuples_among(params), "({})")
+    text, keys = numbered(sql, has_parameters=params is not None, written=written)
+    if params and not keys and not isinstance(params, Mapping):
+        raise OnlyForSqlite
+    trees = _trees(text)
+    numbers = [parts.get("number", 0) for kind, parts in nodes_of(trees) if kind == "ParamRef"] if "$" in text else []
+    if not set(numbers) <= set(range(1, len(keys) + 1)):
+        raise OnlyForSqlite
+    hidden = {keys[number - 1]: f"${number}" for number in set(range(1, len(keys) + 1)).difference(numbers)}
+    in_comments = " ".join(comment for _, comment in comments(text)) if hidden else ""
+    if not (in_strings := [key for key, number in hidden.items() if number not in in_comments]):
+        return Parsed(text, trees, keys)
+    # psycopg writes values into the text, so `interval '%s days'` works.
+    values = dict(zip(keys, values_of(params, keys), strict=True))
+    if not all(type(values[key]) in {int, float, Decimal} for key in in_strings):
+        raise invalid("a placeholder stands within quotes")
+    text, keys = numbered(sql, has_parameters=True, written=written | {key: str(values[key]) for key in in_strings})
+    return Parsed(text, _trees(text), keys, has_values=True)
+
+
+def _trees(text: str) -> list[Tree]:
+    try:
+        return parse(text)
+    except Unparsable as error:
+        raise OnlyForSqlite(*error.args) from None
+
+
+def values_of(params: Any, keys: Sequence[int | str]) -> Sequence[Any]:
+    """Return the value of each numbered parameter."""
+    if isinstance(params, Mapping):
+        if missing := [key for key in keys if key not in params]:
+            raise invalid(f"query parameter missing: {missing[0]}")
+        return [params[key] for key in keys]
+    values = params or ()
+    if len(values) != len(keys) or (keys and keys[-1] != len(keys) - 1):
+        raise invalid(f"the query has {len(keys)} placeholders but {len(values)} parameters were passed by position")
+    return values
