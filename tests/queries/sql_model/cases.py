@@ -7,8 +7,9 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 from functools import cached_property
 from random import Random
+from typing import Any
 
-from . import expressions, orm, statements, values  # noqa: F401  # these add the templates
+from . import expressions, orm, specialties, statements, values  # noqa: F401  # these add the templates
 from .grammar import Tree, grow
 from .tables import ALIASES, TYPES, columns_in
 
@@ -38,6 +39,8 @@ class Case:
     tree: Tree
     named: bool = False
     """Whether the placeholders have names."""
+    exchanged: tuple[tuple[str, str], ...] = ()
+    """For a statement's later run, the code of some parameters, and the code that takes its place."""
 
     def _spelled(self, text: str) -> tuple[str, str]:
         """Return some SQL with placeholders, and the code of its parameters."""
@@ -45,10 +48,11 @@ class Case:
         if not params and self.kind in WHOLE_STATEMENTS:
             return text, "None"
         text = re.sub("`.*?`|%", lambda found: "%%" if found[0] == "%" else found[0], text)
+        passed = {code: code for code in params} | dict(self.exchanged)
         if not self.named:
-            return _PARAMETER.sub("%s", text), f"[{', '.join(params)}]"
+            return _PARAMETER.sub("%s", text), f"[{', '.join(passed[code] for code in params)}]"
         names = {code: f"p{place}" for place, code in enumerate(dict.fromkeys(params))}
-        pairs = ", ".join(f"{name!r}: {code}" for code, name in names.items())
+        pairs = ", ".join(f"{name!r}: {passed[code]}" for code, name in names.items())
         return _PARAMETER.sub(lambda found: f"%({names[found[1]]})s", text), f"{{{pairs}}}"
 
     @cached_property
@@ -61,9 +65,22 @@ class Case:
         texts = _SQL.findall(self.tree.text) if self.kind in WHOLE_STATEMENTS - {"mistake"} else []
         return [(sql, params != "None") for sql, params in map(self._spelled, texts)]
 
+    def later_runs(self) -> list[Case]:
+        """Return the same statement with other values of the same kinds, and with None for one of its parameters."""
+        if self.kind not in WHOLE_STATEMENTS or self.exchanged or not (codes := _PARAMETER.findall(self.tree.text)):
+            return []
+        random = Random(self.code)
+        others = dict(_other_value(each, random) for each in self.tree.walk() if _is_parameter(each))
+        runs = (replace(self, exchanged=each) for each in (tuple(others.items()), ((random.choice(codes), "None"),)))
+        return [each for each in runs if each.code != self.code]
+
+    def rewritten(self, pattern: str, replacement: Any) -> Case:
+        return replace(self, tree=Tree(self.tree.symbol, "none", re.sub(pattern, replacement, self.tree.text)))
+
     def parts(self) -> list[Case]:
         """Return a plain selection for each expression whose columns are a table's, the shortest first."""
-        found = {each.code: each for each in map(_selection, self.tree.walk()) if each}
+        selections = (replace(each, exchanged=self.exchanged) for each in map(_selection, self.tree.walk()) if each)
+        found = {each.code: each for each in selections}
         return sorted(found.values(), key=lambda each: len(each.code))
 
     def simpler(self) -> Iterator[Case]:
@@ -78,6 +95,17 @@ def draw(seed: int, only: Collection[str] = ()) -> Case:
     depth = random.choice((1, 1, 1, 2, 2, 3) if kind == "expression" else (0, 1, 1, 1, 1, 2))
     named = kind in WHOLE_STATEMENTS and random.random() < 0.25
     return Case(kind, grow(f"case.{kind}", "none", depth, random), named)
+
+
+def _is_parameter(tree: Tree) -> bool:
+    return tree.symbol.endswith(".param") and "`" in tree.template
+
+
+def _other_value(parameter: Tree, random: Random) -> tuple[str, str]:
+    """Return the code of a parameter, and that of another one if its kind has any."""
+    drawn = (grow(parameter.symbol, parameter.scope, 0, random) for _ in range(5))
+    other = next((each for each in drawn if each.text != parameter.text), parameter)
+    return _PARAMETER.findall(parameter.text)[0], _PARAMETER.findall(other.text)[0]
 
 
 def _selection(tree: Tree) -> Case | None:

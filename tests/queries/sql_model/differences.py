@@ -10,7 +10,7 @@ from datetime import datetime, timedelta
 from decimal import Decimal
 from typing import Any
 
-from django.db import DataError
+from django.db import DataError, ProgrammingError
 
 from .cases import Case
 from .ways import Unordered
@@ -161,6 +161,22 @@ def _unneeded_error(difference: Difference) -> bool:
         return False
     answers = map(difference.answers, difference.case.parts())
     return any(isinstance(expected, DataError) and isinstance(seen, DataError) for expected, seen in answers)
+
+
+@listed("Raw SQL that fails on PostgreSQL may get an answer")
+def _tolerated_spelling(difference: Difference) -> bool:
+    """A name has other capitals, or 1 or 0 stands for a boolean. Our answer is PostgreSQL's to the right spelling."""
+    if not isinstance(difference.expected, ProgrammingError) or isinstance(difference.seen, Exception):
+        return False
+    message = str(difference.expected)
+    if name := re.match(r'(?:column|relation) ("\w+") does not exist', message):
+        mended = difference.case.rewritten(name[1], name[1].lower())
+    elif re.search(r"exist: boolean (=|<>) integer|type boolean but expression is of type integer", message):
+        mended = difference.case.rewritten(r"(flag (?:=|<>) )([01])\b", r"\1\2::boolean")
+    else:
+        return False
+    left = mismatches(difference.answers(mended)[0], difference.seen)
+    return all(each.place[:1] == ("columns",) and each.expected == str(each.seen).lower() for each in left)
 
 
 def excuse(difference: Difference) -> str | None:

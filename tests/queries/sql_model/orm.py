@@ -88,6 +88,40 @@ add(
     0.3x parts.aggregate(x=Sum(<num.own>))
     """,
 )
+add(
+    "case.func",
+    """
+    0.4x selected(Window(Max(<$.declared>), partition_by='maker'))
+    0.4x selected(Window(Lag(<$.declared>), order_by='id'))
+    0.4x selected(Window(Rank(), order_by=<$.declared>.desc()))
+    0.3x selected(Window(Count('id'), partition_by=<$.declared>))
+    0.5x selected(Subquery(children(<$.declared>)[:1]))
+    0.3x ids(parts.filter(Exists(children(<$.declared>).filter(v__<lookup>=<$.value>))))
+    0.3x selected(Subquery(children(func('COALESCE(%s, %s)', [OuterRef('$column'), <$.declared>], $field))[:1]))
+    0.3x ids(parts.filter($column__in=parts.values(v=<$.declared>)))
+    0.5x selected(Coalesce(<$.declared>, <$.operand>, output_field=$field))
+    0.5x selected(Case(When(<bool.declared>, then=<$.declared>), default=<$.operand>, output_field=$field))
+    0.4x parts.values_list(<$.declared>).distinct().order_by().count()
+    0.4x parts.values(x=<$.declared>).distinct().order_by('-x')
+    0.3x parts.annotate(x=<$.declared>).order_by('x', 'id').distinct('x').values_list('id', 'x')
+    0.4x parts.values('maker').annotate(x=Max(<$.declared>)).order_by('x', 'maker')
+    0.4x parts.annotate(x=<$.declared>)[1:6].aggregate(y=Min('x'))
+    0.3x parts[:5].aggregate(x=Max(<$.declared>))
+    """,
+    types=ORDERED,
+)
+add(
+    "case.rawsql",
+    """
+    0.3x selected(Window(Max(<$.rawsql>), partition_by='maker'))
+    0.3x selected(Case(When(<bool.rawsql>, then=<$.rawsql>), default='$column', output_field=$field))
+    0.3x parts.values(x=<$.rawsql>).distinct().order_by('x')
+    0.3x parts.values(x=<$.rawsql>).annotate(c=Count('id')).order_by('x')
+    0.3x parts.annotate(x=<$.rawsql>)[1:6].aggregate(y=Min('x'))
+    0.3x ids(parts.exclude($column__in=RawSQL(«SELECT <$!@s> FROM part s<where@s>»)))
+    """,
+    types=ORDERED,
+)
 
 words("infix", "3x '%s <> %s'  '%s = %s'  '%s < %s'  '%s >= %s'  '%s IS DISTINCT FROM %s'")
 add(
@@ -171,6 +205,8 @@ add(
     2x parts.aggregate(x=<own.aggregate>)
     2x parts.values('maker').annotate(x=<own.aggregate>).order_by('maker')
     selected(<own.subquery>)
+    0.5x parts[1:6].aggregate(x=aggregate(function='SUM')(<num.operand>))
+    0.5x selected(Window(aggregate(function='SUM', window_compatible=True)(<num.operand>), order_by='id'))
     0.3x ids(parts.alias(x=subquery('(SELECT count(*) FROM (%(subquery)s) q)', children(F('n')), IntegerField()))
         .filter(x__<lookup>=1))
     """,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Any
 
@@ -21,6 +21,7 @@ REFUSED = "refused"
 DIFFERENT = "different"
 INVALID = "invalid"
 """Django rejects the case before PostgreSQL answers, which is a mistake of the model."""
+_WORST_FIRST = (INVALID, DIFFERENT, REFUSED, EXCUSED, EQUAL, EQUAL_ERROR)
 
 
 @dataclass(frozen=True)
@@ -42,7 +43,8 @@ class Outcome:
     def __str__(self) -> str:
         found = self.mismatch or Mismatch((), self.expected, self.seen)
         place = f"at {list(found.place)}, " if found.place else ""
-        return f"{self.case.code}\n    {place}PostgreSQL: {_short(found.expected)}\n    here: {_short(found.seen)}"
+        code = self.case.code + ("  # a later run" if self.case.exchanged else "")
+        return f"{code}\n    {place}PostgreSQL: {_short(found.expected)}\n    here: {_short(found.seen)}"
 
 
 def _short(answer: Any) -> str:
@@ -68,6 +70,12 @@ class Runner:
         return found[0], found[1]
 
     def run(self, case: Case) -> Outcome:
+        """Return the worst outcome of a case and its later runs, which may use the plan that the first has left."""
+        if case.exchanged:
+            self.answers(replace(case, exchanged=()))
+        return min(map(self._judge, (case, *case.later_runs())), key=lambda each: _WORST_FIRST.index(each.verdict))
+
+    def _judge(self, case: Case) -> Outcome:
         expected, seen = self.answers(case)
         if isinstance(expected, Exception) and not isinstance(expected, Error):
             return Outcome(case, INVALID, expected, seen, _short(expected))

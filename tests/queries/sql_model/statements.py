@@ -18,6 +18,9 @@ add("case.expression", "8x rows(«SELECT <columns@a> FROM part a»)\n4x rows(«S
 add("case.expression", "rows(«SELECT <columns@none>»)\nrows(«SELECT <any!@g> FROM legacy g<where@g>»)")
 add("case.expression", "0.1x classes(«SELECT now(), CURRENT_TIMESTAMP, CURRENT_DATE, random(), gen_random_uuid()»)")
 
+add("case.expression", "0.1x classes(«SELECT statement_timestamp(), LOCALTIMESTAMP, CURRENT_TIME, LOCALTIME»)")
+add("case.expression", "0.5x rows(«SELECT <columns@u> FROM stock u<where@u>»)")
+
 add("case.select", "ordered(«<sorted>»)\n1.5x rows(«<unsorted>»)")
 add("case.select", "locked(«SELECT a.id, <any@a> FROM part a<where@a> ORDER BY a.id<limit> <lock>»)", weight=0.08)
 add(
@@ -92,6 +95,50 @@ add(
     types=ALL,
 )
 add("unsorted", "0.5x SELECT <int!@a> FROM part a <combine> SELECT <num!@b> FROM part b")
+add(
+    "unsorted",
+    """
+    0.5x SELECT row_to_json(a) FROM part a<where@a>
+    SELECT <whole>(q) FROM (SELECT a.id, <encoded@a> AS v, <any@a> AS w FROM part a) q
+    0.5x SELECT json_agg(q ORDER BY q.id) FROM (SELECT a.id, <encoded@a> AS v FROM part a<where@a>) q
+    0.3x SELECT a.id, <whole>(m) FROM part a LEFT JOIN maker m ON m.id = a.maker_id
+    0.5x SELECT a.id, e.key, e.value FROM part a, jsonb_each(<json@a>) e
+    0.5x SELECT a.id, e.* FROM part a LEFT JOIN LATERAL jsonb_each_text(<json@a>) e ON true
+    0.5x SELECT a.id, k FROM part a, jsonb_object_keys(<json@a>) k
+    0.5x SELECT a.id, e.value FROM part a, json_array_elements(<plain.array@a>) e
+    0.5x SELECT a.id, v, i FROM part a, json_array_elements_text(<plain.array@a>) WITH ORDINALITY e(v, i)
+    0.5x SELECT a.id, unnest(<ints@a>) FROM part a<where@a>
+    0.5x SELECT DISTINCT unnest(<texts!@a>) AS tag FROM part a
+    0.3x SELECT a.id, jsonb_object_keys(<json@a>) FROM part a
+    0.3x SELECT generate_series(1, <count>), <any@none>
+    0.5x SELECT v, <any!@v:stamp> FROM generate_series(<stamp.literal#k>, <#k> + INTERVAL '3 days', <step>) v
+    0.5x SELECT v::date, count(a.id) FROM generate_series(<date.param>, DATE '2026-07-03', <months>) v
+        LEFT JOIN part a ON a.day >= v GROUP BY 1
+    0.3x SELECT * FROM generate_series(<stamp.param#k>, <#k> - INTERVAL '2 days', INTERVAL '-1 day')
+    0.3x SELECT * FROM generate_series(TIMESTAMP '2026-03-28 12:00', TIMESTAMP '2026-03-30', <step>)
+    SELECT m.id, q.* FROM maker m, LATERAL (SELECT <aggregate@a> AS x FROM part a WHERE a.maker_id = m.id) q
+    0.5x SELECT * FROM legacy NATURAL <join> maker
+    0.5x SELECT * FROM stock u<where@u>
+    0.5x SELECT id, <any@u,m> FROM stock u <join> maker m USING (id)
+    """,
+)
+words("whole", "2x row_to_json  to_json  to_jsonb")
+words("step", "'1 day'  INTERVAL '12 hours'  `timedelta(days=1)`  `'1 day'`::interval")
+add(
+    "unsorted",
+    """
+    2x SELECT m.id, <any!@v:$> FROM maker m LEFT JOIN LATERAL
+        (SELECT <$!@a,m> AS v FROM part a WHERE a.maker_id = m.id ORDER BY a.id DESC<limit>) q ON true
+    SELECT a.id, v FROM part a CROSS JOIN LATERAL (SELECT <$!@a> AS v) q WHERE <bool@v:$>
+    SELECT * FROM (SELECT a.id, <$!@a> AS v FROM part a) p NATURAL <join> (SELECT <$!@b> AS v, b.n FROM part b) q
+    """,
+    types=ALL,
+)
+add(
+    "case.select",
+    "0.15x viewed(«CREATE VIEW q AS SELECT a.id, <$!@a> AS v FROM part a<where@a>», «SELECT v, <any!@v:$> FROM q»)",
+    types=ALL,
+)
 
 add("case.aggregate", "rows(«<grouped>»)")
 add(
@@ -150,6 +197,9 @@ add(
     0.3x UPDATE tally SET hits = DEFAULT, note = DEFAULT, total = <num@tally><where@tally><counted>
     0.3x UPDATE part SET flag = true WHERE id IN
         (SELECT a.id FROM part a<where@a> ORDER BY a.id LIMIT 2 FOR UPDATE SKIP LOCKED) RETURNING id
+    0.3x DELETE FROM part WHERE id = (SELECT a.id FROM part a<where@a> ORDER BY a.id DESC LIMIT 1 <lock>) RETURNING *
+    0.3x WITH q AS (SELECT a.id AS i FROM part a<where@a> ORDER BY a.id<limit> <lock>)
+        UPDATE part SET <assigned@bare> FROM q WHERE id = i
     2x DELETE FROM part<where@bare><returning@bare>
     DELETE FROM part a USING maker m WHERE m.id = a.maker_id AND <bool@a,m><returning@a>
     0.5x DELETE FROM tally<where@tally><counted>
@@ -202,6 +252,10 @@ add(
     (<text.column> + <int.column>)
     (<text.column> = <int.column>)
     (<bool.column> = 1)
+    (<bool.column> <> 0)
+    (<bool.column> = 2)
+    (<bool.column> = <int.column>)
+    (<bool.column> + 1)
     (<date.column> + <date.column>)
     (<int.column> LIKE '1%')
     (<uuid.column> = <text.column>)
@@ -241,6 +295,7 @@ add(
     SELECT a.id FROM part a JOIN missing m ON m.id = a.id
     SELECT id FROM part ORDER BY missing
     SELECT id FROM part ORDER BY 3
+    SELECT id FROM "Part"
     SELECT id FROM part WHERE count(*) > 1
     SELECT id FROM part UNION SELECT id, title FROM maker
     SELEC <any@none>
@@ -266,6 +321,9 @@ add(
     UPDATE part SET rate = price * 100
     UPDATE part SET day = 'soon'
     UPDATE part SET n = name
+    UPDATE part SET flag = 1
+    UPDATE part SET flag = 2
+    UPDATE part SET flag = n
     UPDATE part SET missing = 1
     INSERT INTO part (id, n) VALUES (20)
     DELETE FROM missing

@@ -46,8 +46,10 @@ COLUMNS = {
     "maker": {"int": ["id", "rating"], "text": ["title"], "num": ["budget"], "date": ["founded"], "bool": ["active"]},
     "tally": {"int": ["hits"], "text": ["code", "note"], "num": ["total"], "stamp": ["touched"]},
     "legacy": {"int": ["id", "amount"], "num": ["cost"], "float": ["weight"], "text": ["label"], "date": ["since"]},
+    "stock": {name: [f"its_{each.column}"] for name, each in TYPES.items()}
+    | {"num": ["its_price", "worth"], "bool": ["its_flag", "is_dear"], "stamp": ["its_seen", "due"]},
 }
-ALIASES = {"a": "part", "b": "part", "s": "part", "m": "maker", "g": "legacy", "excluded": "tally"}
+ALIASES = {"a": "part", "b": "part", "s": "part", "m": "maker", "g": "legacy", "u": "stock", "excluded": "tally"}
 ALIASES |= {table: table for table in COLUMNS}
 ORM_EXPRESSIONS = {
     "int": ["F('n') + 1", "Length('name')", "F('maker__rating')", "Coalesce('n', 0)"],
@@ -152,7 +154,10 @@ WITHOUT_MODEL = (
     " label varchar(12), since date)",
     "INSERT INTO legacy VALUES (1, 4, 19.99, 2.5, 'Zoe', '2026-07-01'), (2, -7, 3.00, 0.25, 'émile', '2024-02-29'),"
     " (9, NULL, NULL, NULL, NULL, NULL)",
+    "CREATE VIEW stock AS SELECT id, price * n AS worth, price > 5 AS is_dear, seen + span AS due, "
+    f"{', '.join(f'{each.column} AS its_{each.column}' for each in TYPES.values())} FROM part",
 )
+EXTENSIONS = ("pg_trgm", "unaccent", "fuzzystrmatch")
 
 
 @contextmanager
@@ -163,6 +168,9 @@ def filled_databases(collation: str | None = None) -> Iterator[Databases]:
         override_settings(TIME_ZONE="Europe/Berlin"),
         modify_settings(INSTALLED_APPS={"append": __package__}),
     ):
+        with as_default(databases.postgresql), databases.postgresql.cursor() as cursor:
+            for name in EXTENSIONS:
+                cursor.execute(f"CREATE EXTENSION IF NOT EXISTS {name}")
         for connection in databases:
             with as_default(connection):
                 _fill(connection)

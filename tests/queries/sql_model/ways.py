@@ -61,6 +61,14 @@ def locked(sql: str, params: Any) -> dict[str, Any]:
         return ordered(sql, params)
 
 
+@way
+def viewed(definition: str, its_params: Any, sql: str, params: Any) -> dict[str, Any]:
+    """Return the rows of a query on a view that exists only for it."""
+    with rolled_back():
+        rows(definition, its_params)
+        return rows(sql, params)
+
+
 def _tables() -> dict[str, Any]:
     return {
         "part": list(Part.objects.order_by("id").values()),
