@@ -11,7 +11,7 @@ import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, cast
 
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.transaction import TransactionManagementError
@@ -25,6 +25,7 @@ from .backend.gateway.batches import OUTAGES, count_dropped
 from .backend.gateway.connections import begun_by_test_case, has_node, in_own_transaction, send_after_commit
 from .backend.placeholders import driver_style
 from .backend.postgresql.agreement import check_queued, check_write
+from .backend.postgresql.reader.series import prepare_all
 from .backend.retrying import check_statement, note_commit
 from .core import exceptions as driver
 from .core.common.interruptions import raise_if_interruption
@@ -75,8 +76,21 @@ def execute(
     The results hold values as SQLite stores them, or in the PostgreSQL setup as a cursor gives them.
     """
     connection: Any = connections[using]
-    prepared = _prepared(connection, statements)
-    asked = _asked(connection, statements if prepared is None else [each[:2] for each in prepared])
+    if not _reads_sql(connection):
+        return _execute(connection, statements, atomic, timeout)
+    prepared = prepare_all(_pairs(statements), connection)
+    readable = [each for each in prepared if not isinstance(each, Exception)]
+    if atomic:
+        _raise_first(prepared)
+    if prepared and not readable:
+        return cast(list[Answer], prepared)
+    answers = iter(_execute(connection, [each[:2] for each in readable], atomic, timeout))
+    return [each if isinstance(each, Exception) else _typed(next(answers), each, connection) for each in prepared]
+
+
+def _execute(connection: Any, statements: Sequence[Statement], atomic: bool, timeout: float | None) -> list[Answer]:
+    using = connection.alias
+    asked = _asked(connection, statements)
     _refuse_within_a_transaction(connection, "execute")
     if connection.in_atomic_block:
         answers = _run_in_test(connection, asked, atomic)
@@ -99,14 +113,16 @@ def execute(
         if not (atomic and isinstance(answers[-1], Exception)):
             usage.committed()
     answers = [_as_django(connection, each) if isinstance(each, Exception) else each for each in answers]
-    if atomic and isinstance(answers[-1], Exception):
-        answers[-1].add_note(f"The whole batch was rolled back. The error is in statement {len(answers)}.")
-        raise answers[-1]
-    return (
-        answers
-        if prepared is None
-        else [_as_psycopgs(*each, connection) for each in zip(answers, prepared, strict=False)]
-    )
+    if atomic:
+        _raise_first(answers)
+    return answers
+
+
+def _raise_first(answers: Sequence[object]) -> None:
+    for number, answer in enumerate(answers, start=1):
+        if isinstance(answer, Exception):
+            answer.add_note(f"The whole batch was rolled back. The error is in statement {number}.")
+            raise answer
 
 
 def send(
@@ -125,10 +141,13 @@ def send(
 
     Raises ProgrammingError for a statement that is not allowed in a batch, but never an error from the cluster.
     """
-    prepared = _prepared(connections[using], statements)
-    _Sent(using, atomic, timeout, failed, paced=True).send(
-        statements if prepared is None else [each[:2] for each in prepared]
-    )
+    sent = _Sent(using, atomic, timeout, failed, paced=True)
+    if _reads_sql(connections[using]) and (pairs := _pairs(statements)):
+        prepared: list[Any] = prepare_all(pairs, connections[using])
+        _raise_first(prepared)
+        sent.shown = pairs[0][0]
+        statements = [each[:2] for each in prepared]
+    sent.send(statements)
 
 
 @async_unsafe
@@ -140,27 +159,26 @@ def flush(*, using: str = DEFAULT_DB_ALIAS, timeout: float | None = None) -> boo
         return connection.in_atomic_block or _gateway(connection).batches.flush(timeout)
 
 
-def _prepared(connection: Any, statements: Sequence[Statement]) -> list[Any] | None:
-    """Return a project's statements as a cursor would run them, or None if the setup runs them as they are."""
-    prepare = getattr(connection, "_prepare", None)
-    if prepare is None or isinstance(statements, str):
-        return None
-    return [
-        prepare(each, None, connection) if isinstance(each, str) else prepare(*each[:2], connection)
-        for each in statements
-    ]
+def _reads_sql(connection: Any) -> bool:
+    """Return whether an alias reads a project's statements as PostgreSQL's."""
+    return getattr(connection, "_prepare", None) is not None
 
 
-def _as_psycopgs(answer: Answer, prepared: Any, connection: Any) -> Answer:
+def _pairs(statements: Sequence[Statement]) -> list[tuple[str, Any]]:
+    if isinstance(statements, str):
+        raise TypeError("a batch is a list of statements: write [sql], or [(sql, parameters), ...]")
+    return [(each, None) if isinstance(each, str) else (each[0], each[1]) for each in statements]
+
+
+def _typed(answer: Answer, prepared: Any, connection: Any) -> Answer:
+    """Return an answer with psycopg's values."""
     if isinstance(answer, Exception) or prepared.description is None:
         return answer
     return replace(answer, rows=list(prepared.converted(answer.rows, connection)))
 
 
 def _asked(connection: Any, statements: Sequence[Statement]) -> list[tuple[str, Any]]:
-    if isinstance(statements, str):
-        raise TypeError("a batch is a list of statements: write [sql], or [(sql, parameters), ...]")
-    asked = [(each, None) if isinstance(each, str) else (each[0], _copied(each[1])) for each in statements]
+    asked = [(sql, _copied(parameters)) for sql, parameters in _pairs(statements)]
     with connection.wrap_database_errors:
         batches.check(asked)
         if has_node(connection) and connection.connection is not None:
@@ -209,13 +227,17 @@ def _refuse_within_a_transaction(connection: Any, name: str) -> None:
 
 @dataclass
 class _Sent:
-    """One call of :func:`send`. Unless it is ``paced``, a full queue drops the statements at once."""
+    """One call of :func:`send`. Unless it is ``paced``, a full queue drops the statements at once.
+
+    ``shown`` is the first statement as the caller wrote it, if SQLite gets another text.
+    """
 
     using: str
     atomic: bool
     timeout: float | None
     failed: Failed | None
     paced: bool
+    shown: str = ""
     asked: list[tuple[str, Any]] = field(init=False)
     fences: tuple[Fence, ...] = field(init=False)
 
@@ -260,7 +282,7 @@ class _Sent:
             if node is not None and isinstance(answer, OUTAGES):
                 count_dropped(node, error)
             elif self.failed is None:
-                text = self.asked[0][0][:SHOWN]
+                text = (self.shown or self.asked[0][0])[:SHOWN]
                 logger.error("a write from batches.send() failed with %s: %s", code_of(error), text)
             if self.failed is not None:
                 try:

@@ -13,7 +13,7 @@ from decimal import Decimal as D
 from functools import partial
 from typing import Any, TypeAlias
 
-from django.db import DataError, NotSupportedError, connection
+from django.db import DataError, NotSupportedError
 
 from .databases import Answer, Databases
 from .deals import KEY, MIDNIGHT, NOON, databases_with_deals, outcome
@@ -170,9 +170,9 @@ GRAMMAR = {
     "drawn": """
         SELECT <draw> AS r FROM deal ; SELECT <draw> AS r FROM deal LIMIT 4 ; SELECT <draw> AS r
         SELECT <draw> AS r FROM deal GROUP BY id ; SELECT * FROM (SELECT <draw> AS r FROM deal) t
-        SELECT column1 AS r FROM (VALUES (<draw>)) t ; SELECT rand() AS r FROM deal UNION ALL VALUES (0.5)
+        SELECT column1 AS r FROM (VALUES (<draw>)) t ; SELECT random() AS r FROM deal UNION ALL VALUES (0.5)
     """,
-    "draw": "random() ; rand() ; rand() * 2 ; randomblob(16)",
+    "draw": "random() ; random() * 2 ; gen_random_uuid()",
     "twice": "r = r ; r <> r ; r IN (r, r)",
     "implied": """
         CASE <key> WHEN <other> THEN true END ; CASE <key> WHEN '"x"' THEN false WHEN <other> THEN true END
@@ -268,13 +268,6 @@ def random_statement(seed: int) -> Statement:
     return _from_grammar(chance) if chance.random() < 0.6 else _on_columns(chance)
 
 
-def _outcome(text: str, params: list[Any]) -> Any:
-    """Return a statement's outcome. PostgreSQL draws by its own functions."""
-    if connection.vendor == "postgresql":
-        text = text.replace("rand()", "random()").replace("randomblob(16)", "gen_random_uuid()")
-    return outcome(text, params)
-
-
 def _is_same(theirs: Any, ours: Any) -> bool:
     """Return whether two results are equal, apart from the last digits of PostgreSQL's floats and decimals."""
     if isinstance(theirs, list) and isinstance(ours, list):
@@ -301,7 +294,7 @@ def compared(databases: Databases, seeds: range) -> tuple[Counter[str], list[str
     faults = []
     for seed in seeds:
         text, params = random_statement(seed)
-        theirs, ours = databases.answers(partial(_outcome, text, params))
+        theirs, ours = databases.answers(partial(outcome, text, params))
         counts[verdict := _verdict(theirs, ours)] += 1
         if verdict == "wrong":
             faults.append(f"seed {seed}: {text!r} {params}\n  PostgreSQL: {theirs}\n  here:       {ours}")

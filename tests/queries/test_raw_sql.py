@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from django.core.management import call_command
-from django.db import DataError, NotSupportedError, connection, models, transaction
+from django.db import DataError, NotSupportedError, ProgrammingError, connection, models, transaction
 from django.db import migrations as ops
 from django.db.models import Exists, F, OuterRef, Sum
 from django.db.models.expressions import RawSQL
@@ -173,7 +173,6 @@ def test_a_condition_finds_postgresqls_rows_in_each_kind_of_raw_sql(
         ("code || (n > 3) = 'adamtrue'", []),
         ("format('%%s', price) = '10.00'", []),
         ("id IN (SELECT n FROM deal GROUP BY %s)", [1]),
-        ("id IN (SELECT count(*) OVER (ORDER BY sold RANGE %s PRECEDING) FROM deal)", [timedelta(1)]),
         ("id IN (SELECT a.id FROM deal a, deal b RIGHT JOIN deal c ON c.id = b.id + 9)", []),
         ("sold IN (SELECT day FROM deal UNION SELECT sold FROM deal)", []),
         ("n * %s = 0.3", [0.1]),
@@ -184,7 +183,6 @@ def test_a_condition_finds_postgresqls_rows_in_each_kind_of_raw_sql(
         ("n & 7 << 30 < 0", []),
         ("paid = n IN (3, 4)", []),
         ("span / 7 > '00:20:00'", []),
-        ("length(x'1F') = 8", []),
         ("code = (SELECT 'z'\n'oe')", []),
         ("id = 1 /* a /* b */ + 1 -- */\n", []),
         ("id IN (SELECT id FROM (SELECT * FROM deal JOIN gauge USING (id) ORDER BY 2 LIMIT 1) s)", []),
@@ -203,9 +201,21 @@ def test_a_condition_finds_postgresqls_rows_in_each_kind_of_raw_sql(
         ("id IN (SELECT id FROM deal NATURAL JOIN (SELECT CAST(n AS integer) FROM tally) s)", []),
     ],
 )
-def test_what_sqlite_would_compute_otherwise_is_refused_unless_marked(
+def test_what_sqlite_would_compute_otherwise_has_postgresqls_meaning(
     databases: Databases, text: str, params: Any
 ) -> None:
+    for way in WAYS.values():
+        assert databases.same(lambda way=way: way(text, params)).error is None
+
+
+@pytest.mark.parametrize(
+    ("text", "params"),
+    [
+        ("id IN (SELECT count(*) OVER (ORDER BY sold RANGE %s PRECEDING) FROM deal)", [timedelta(1)]),
+        ("length(x'1F') = 8", []),
+    ],
+)
+def test_what_is_not_listed_is_refused_unless_marked(databases: Databases, text: str, params: Any) -> None:
     for way in WAYS.values():
         theirs, ours = databases.answers(lambda way=way: way(text, params))
         assert theirs.error is None
@@ -215,11 +225,9 @@ def test_what_sqlite_would_compute_otherwise_is_refused_unless_marked(
             way(f"{text} /* sqlite */", params)
 
 
-def test_the_error_for_postgresqls_collation_names_one_with_the_same_order(databases: Databases) -> None:
+def test_both_names_of_the_order_of_code_points_work(databases: Databases) -> None:
     text = "SELECT id FROM deal ORDER BY code COLLATE "
-    theirs, ours = databases.answers(lambda: sql(text + '"C"'))
-    assert isinstance(ours.error, NotSupportedError)
-    assert 'write COLLATE BINARY for "C"' in str(ours.error)
+    theirs = databases.same(lambda: sql(text + '"C"'))
     assert databases.answers(lambda: sql(text + "BINARY"))[1].value == theirs.value
 
 
@@ -246,7 +254,8 @@ def test_a_quoted_name_is_never_a_string(databases: Databases) -> None:
     for way in WAYS.values():
         theirs, ours = databases.answers(lambda way=way: way('code = "zoe"', []))
         assert "does not exist" in str(theirs.error)
-        assert "no such column: zoe" in str(ours.error)
+        assert isinstance(ours.error, ProgrammingError)
+        assert "zoe" in str(ours.error)
 
 
 @pytest.mark.parametrize("zone", ["UTC", "Asia/Tokyo"])
@@ -287,7 +296,7 @@ def test_a_subquerys_random_column_has_one_value_in_a_row(databases: Databases, 
     assert set(databases.same(lambda: [first == second for first, second in sql(text)]).value) == {True}
 
 
-@pytest.mark.parametrize("draw", ["abs(random())", "rand() * 2", "randomblob(16)", "random() % 1000000000"])
+@pytest.mark.parametrize("draw", ["abs(random())", "rand() * 2", "uuidv4()", "gen_random_uuid()"])
 @pytest.mark.parametrize(
     "rows",
     [
@@ -385,11 +394,8 @@ def test_infinity_and_long_sums_of_floats_are_no_overflow(databases: Databases) 
 
 
 @pytest.mark.parametrize("value", ["floor(big)", "ceil(big - 2 + 2)", "trunc(big * 1.0)", "floor(9007199254740993)"])
-def test_rounding_an_integer_that_no_float_holds_is_an_error(databases: Databases, value: str) -> None:
-    theirs, ours = databases.answers(lambda: sql(f"SELECT {value} FROM tally"))
-    assert theirs.error is None
-    assert isinstance(ours.error, DataError)
-    assert "/* sqlite */" in str(ours.error)
+def test_an_integer_that_no_float_holds_is_rounded_as_on_postgresql(databases: Databases, value: str) -> None:
+    assert databases.same(lambda: sql(f"SELECT {value} FROM tally ORDER BY id")).error is None
 
 
 @pytest.mark.parametrize("value", ["floor(big - 2)", "floor(big / 10)", "floor(sum(big) OVER ())"])
@@ -442,8 +448,7 @@ def test_a_jsonb_column_without_a_model_is_compared_by_value(databases: Database
 def test_marked_sql_has_sqlites_meaning_and_a_string_is_no_mark(databases: Databases) -> None:
     with as_default(databases.here):
         assert ids("/* sqlite */ code LIKE 'secret' AND price / 4 = 2") == [(1,)]
-        with pytest.raises(NotSupportedError):
-            ids("code <> '/* sqlite */' AND price / 4 = 2")
+        assert ids("code <> '/* sqlite */' AND price / 4 = 2") == []
 
 
 IN_THE_SHELL = """
@@ -476,13 +481,15 @@ def test_code_that_the_shell_runs_is_the_projects_own(databases: Databases, caps
     assert ours.endswith("[2.5]\n")
 
 
-def test_sql_that_was_chosen_for_sqlite_keeps_its_meaning(databases: Databases) -> None:
+def test_sql_means_the_same_after_a_look_at_the_vendor(databases: Databases) -> None:
     def search() -> Any:
-        with connection.cursor() as cursor:
-            operator = "ILIKE" if connection.vendor == "postgresql" else "LIKE"
-            cursor.execute(f"SELECT id FROM deal WHERE code {operator} 'secret' ORDER BY id")
-            return cursor.fetchall()
+        assert connection.vendor in {"sqlite", "postgresql"}
+        return ids("code LIKE 'secret'")
 
+    assert databases.same(search).value == [[2]]
+
+
+def test_sql_within_as_sqlite_keeps_its_meaning(databases: Databases) -> None:
     class Secret(models.Expression):
         def as_postgresql(self, compiler: Any, _connection: Any) -> Any:
             return compiler.compile(RawSQL("code ILIKE 'secret'", []))
@@ -490,7 +497,6 @@ def test_sql_that_was_chosen_for_sqlite_keeps_its_meaning(databases: Databases) 
         def as_sqlite(self, compiler: Any, _connection: Any) -> Any:
             return compiler.compile(RawSQL("code LIKE 'secret'", []))
 
-    assert databases.same(search).value == [[1], [2]]
     assert databases.same(Deal.objects.filter(Secret(models.BooleanField())).count).value == 2
 
 
@@ -544,8 +550,7 @@ def test_each_form_of_a_write_stores_what_the_orm_finds(databases: Databases, wr
 
 def test_an_integers_column_gets_no_text_and_no_fraction(databases: Databases) -> None:
     assert databases.same(lambda: sql("UPDATE deal SET n = %s", [""])).text == "raises DataError"
-    with as_default(databases.here), pytest.raises(NotSupportedError):
-        sql("UPDATE deal SET n = n * %s", [1.5])
+    assert databases.same(lambda: outcome("UPDATE deal SET n = n * %s", [1.5])).error is None
 
 
 @pytest.mark.parametrize(
@@ -594,16 +599,46 @@ def test_raw_sql_without_a_type_fits_the_query_around_it(databases: Databases) -
             return found.count(), [[each.id for each in rows] for rows in orders]
 
     assert databases.same(ask).value == [1, [[5, 3, 2, 1, 4]] * 3]
-    with as_default(databases.here), pytest.raises(NotSupportedError):
-        Deal.objects.update(sold=RawSQL("day", []))
+
+
+def test_raw_sql_in_an_update_is_converted_to_its_column(databases: Databases) -> None:
+    def ask() -> Any:
+        with rolled_back():
+            Deal.objects.update(sold=RawSQL("day", []))
+            return Deal.objects.filter(sold=MIDNIGHT).count()
+
+    assert databases.same(ask).value == 2
 
 
 def test_a_batch_is_raw_sql_too(databases: Databases) -> None:
     with as_default(databases.here):
         (result,) = batches.execute([("UPDATE deal SET n = n WHERE code LIKE 's%%' AND sold >= %s", [MIDNIGHT])])
         assert result.rowcount == 1
+        (result,) = batches.execute(["UPDATE deal SET n = n WHERE id = 1 RETURNING price / 4, sold"])
+        assert result.rows == [(D("2.5"), NOON)]
         with pytest.raises(NotSupportedError):
-            batches.send(["UPDATE deal SET price = price / 4"])
+            batches.send(["UPDATE deal SET n = 1 WHERE code SIMILAR TO 'a'"])
+
+
+def test_a_batch_knows_the_tables_that_it_creates_and_changes(databases: Databases) -> None:
+    statements = [
+        "CREATE TABLE own AS SELECT id FROM deal WHERE id = 1",
+        "ALTER TABLE own ADD COLUMN cost numeric(5, 2)",
+        "UPDATE own SET cost = 1.005 RETURNING cost",
+        "DROP TABLE own",
+    ]
+    with as_default(databases.here):
+        assert batches.execute(statements)[2].rows == [(D("1.01"),)]
+
+
+def test_a_statement_that_cannot_be_read_fails_alone_unless_its_batch_is_atomic(databases: Databases) -> None:
+    statements = ["DELETE FROM missing", "UPDATE deal SET n = n WHERE id = 1", "UPDATE deal SET n = 'x'"]
+    with as_default(databases.here):
+        missing, result, bad_value = batches.execute(statements, atomic=False)
+        assert (type(missing), result.rowcount, type(bad_value)) == (ProgrammingError, 1, DataError)
+        assert [type(each) for each in batches.execute(statements[:1], atomic=False)] == [ProgrammingError]
+        with pytest.raises(DataError, match="The error is in statement 2"):
+            batches.execute(statements[1:])
 
 
 def test_a_serial_column_is_refused_where_no_check_would_find_it(databases: Databases) -> None:
@@ -611,14 +646,15 @@ def test_a_serial_column_is_refused_where_no_check_would_find_it(databases: Data
         sql("CREATE TABLE own (id serial PRIMARY KEY)")
 
 
-def test_an_old_migration_runs_on_empty_tables_and_names_the_step_for_rows(databases: Databases) -> None:
+def test_each_statement_of_a_migration_is_read_unless_the_text_is_marked(databases: Databases) -> None:
     halve = "UPDATE queries_row SET cost = cost / 2; UPDATE queries_row SET cost = cost / 2"
     with as_default(databases.here), tables() as state:
         cost = ops.AddField("Row", "cost", models.DecimalField(max_digits=5, decimal_places=2, null=True))
         applied(state, cost, ops.RunSQL(halve))
         sql("INSERT INTO queries_row (code, log_id, cost) VALUES ('a', 1, 10)")
-        with pytest.raises(NotSupportedError, match=r"/\* sqlite \*/ into the SQL"):
-            applied(state, ops.RunSQL(halve))
+        applied(state, ops.RunSQL(halve))
+        assert sql("SELECT cost FROM queries_row") == [(D("2.50"),)]
+        sql("UPDATE queries_row SET cost = 10")
         applied(state, ops.RunSQL(f"/* sqlite */ {halve}"))
         assert sql("SELECT cost FROM queries_row") == [(2,)]
 

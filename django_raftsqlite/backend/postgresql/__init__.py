@@ -7,7 +7,7 @@ translations too.
 - ``table`` marks each operation "translate", "same" or "refuse" for each type, and ``marks`` applies it to a node.
 - ``translations`` maps a class of expression or lookup to the functions that write its SQL.
 - ``expressions`` has those functions for ``django.db.models``, and ``contrib`` for ``django.contrib.postgres``.
-- ``raw`` gives raw SQL the ORM's values, patterns and orders, and refuses what SQLite would compute in another way.
+- ``reader`` turns a site's own SQL into Django's expressions. ``authoring`` says which SQL is the compilers' instead.
 - ``containers`` stores and reads JSON and arrays.
 - ``compiler``, ``features``, ``operations`` and ``schema`` are the alias's counterparts of Django's modules.
 - ``shared_compilers``, ``converters`` and ``library_compilers`` are the parts of those that both setups have.

@@ -17,8 +17,8 @@ _PORTABLE: Final = frozenset(("_by_django", "_order", "_choice", "number", "wind
 class Authoring:
     """While a compiler executes, its statement is among the connection's ``own_statements``.
 
-    SQL that a compiler hands out, as by ``sql_with_params()``, may come back within a site's statement. It can be read
-    with that statement if it is portable. Otherwise it gets the comment that says that it is SQLite's.
+    SQL that a compiler hands out, as by ``sql_with_params()``, may come back within a site's statement. It can be
+    read with that statement if it is portable. Otherwise it gets the comment that says that it is SQLite's.
     """
 
     connection: Any

@@ -37,7 +37,7 @@ _MOST_DIGITS: Final = 1000
 """The largest precision that a `numeric` may declare."""
 
 
-class ArrayType(Field):  # type: ignore[type-arg]
+class ArrayType(Field):
     """The type of an array in a site's own SQL. Unlike ArrayField, it needs no psycopg."""
 
     def __init__(self, base_field: Any) -> None:

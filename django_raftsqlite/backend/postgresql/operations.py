@@ -120,23 +120,20 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
         if type(expression) is Col:
             return super().get_db_converters(expression)
         found = types.type_of(expression)
-        if (
-            found.kind not in {*types.NUMBERS, *types.MOMENTS}
-            and (formula := _formula_within(expression)) is not None
-        ):
-            return self._converters_of_formula(formula, expression)
+        if found.kind not in {*types.NUMBERS, *types.MOMENTS}:
+            return self._converters_of_others(expression)
         if found == types.FLOAT and float4.is_real(expression):
             return [float4.from_real]
         if found.kind == "numeric" and decimals.is_computed(expression):
             return [partial(read_computed, found.places)]
         if found.kind == "numeric" and wide_columns(expression):
             return [partial(read_long, found.places)]
-        if found.kind in {*types.NUMBERS, *types.MOMENTS} and not is_condition(expression):
-            return self.converters_of(found)
-        return super().get_db_converters(expression)
+        return super().get_db_converters(expression) if is_condition(expression) else self.converters_of(found)
 
-    def _converters_of_formula(self, formula: Any, expression: Any) -> list[Callable[..., Any]]:
-        """Return the converter to the value that psycopg gives for a site's own SQL."""
+    def _converters_of_others(self, expression: Any) -> list[Callable[..., Any]]:
+        """Return the converters for what is no number and no moment. A site's own SQL gets psycopg's value."""
+        if (formula := _formula_within(expression)) is None:
+            return super().get_db_converters(expression)
         field = field_of_value(formula)
         is_parsed_later = field is JSON and isinstance(djangos_field(expression), JSONField)
         convert = results.converter(JSONB if is_parsed_later else field, self.connection)

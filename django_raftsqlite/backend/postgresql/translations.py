@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from importlib import import_module
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, cast
 
 from django.db.models import expressions
 from django.db.models.expressions import BaseExpression, Func, RawSQL, Subquery, Window
@@ -116,7 +116,7 @@ _NO_VALUES: Final[Any] = (
 def is_sites(node: Any) -> bool:
     """Return whether a node is a value or a condition whose SQL a project or a library has written."""
     if type(node) is Window:
-        return is_sites(node.source_expression)
+        return is_sites(node.get_source_expressions()[0])
     return _is_sites_class(node.__class__) or (is_customized(node) and not is_array_constructor(node))
 
 
@@ -126,7 +126,7 @@ def _is_sites_class(node_class: type) -> bool:
         return False
     if issubclass(node_class, RawSQL | ExtraWhere):
         return True
-    is_own = stock_bases(node_class)[-1] is not object or has_sql_for_postgresql(node_class)
+    is_own = stock_bases(cast(Any, node_class))[-1] is not object or has_sql_for_postgresql(node_class)
     return is_own and issubclass(node_class, BaseExpression)
 
 

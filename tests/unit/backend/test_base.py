@@ -492,7 +492,7 @@ def test_raw_queries_convert_by_the_declared_type_as_djangos_backend_does(declar
         cursor.execute(f"CREATE TABLE {table} (a {declared})")
         try:
             cursor.execute(f"INSERT INTO {table} VALUES (%s) /* sqlite */", [stored])
-            assert cursor.execute(f"SELECT a FROM {table}").fetchone() == (value,)
+            assert cursor.execute(f"SELECT a FROM {table} /* sqlite */").fetchone() == (value,)
         finally:
             cursor.execute(f"DROP TABLE {table}")
 
@@ -611,7 +611,7 @@ def test_the_transaction_mode_is_there_before_the_first_query_and_may_be_changed
 def test_slow_statements_are_logged_where_the_settings_say_so(
     elsewhere: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
-    for options, logged in (({}, []), ({"slow_statement": 1e-9}, ["BEGIN", "SELECT 1", "COMMIT"])):
+    for options, logged in (({}, []), ({"slow_statement": 1e-9}, ["BEGIN", 'SELECT 1 AS "a"', "COMMIT"])):
 
         def ask(options: dict[str, Any] = options) -> None:
             wrapper = DatabaseWrapper(settings_with(options), "default")
@@ -620,7 +620,7 @@ def test_slow_statements_are_logged_where_the_settings_say_so(
                 caplog.clear()
                 wrapper.set_autocommit(False, force_begin_transaction_with_broken_autocommit=True)
                 with wrapper.cursor() as cursor:
-                    cursor.execute("SELECT 1")
+                    cursor.execute('SELECT 1 AS "a"')
                 wrapper.commit()
             finally:
                 wrapper.close()

@@ -58,8 +58,10 @@ def test_a_batch_may_read_a_cached_table(cachalot: SimpleNamespace) -> None:
 
 def test_a_table_without_a_model_is_cached_only_if_a_setting_names_it(cachalot: SimpleNamespace) -> None:
     script = ["CREATE TABLE visit (n)", "INSERT INTO visit VALUES (1)", "DROP TABLE visit"]
-    assert batches.execute(script)[1].rowcount == 1
+    assert batches.execute(script[:2])[1].rowcount == 1
     cachalot.CACHALOT_ADDITIONAL_TABLES = ["visit"]
     for sql in script[1:]:
         with pytest.raises(NotSupportedError, match="'visit'"):
             batches.execute([sql])
+    cachalot.CACHALOT_ADDITIONAL_TABLES = []
+    batches.execute(script[2:])

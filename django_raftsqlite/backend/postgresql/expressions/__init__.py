@@ -10,9 +10,7 @@
 - ``wide_decimals`` fits values into fields of more than 15 digits, and ``long_columns`` reads all their digits.
 - ``search`` holds the functions of full-text search and trigrams, and ``float4`` the type of their results.
 - ``comparisons`` compares and sorts, and checks that a subquery gives one value.
-- ``own_sql`` handles a project's own expressions, and ``formulas`` reads their arithmetic.
-- ``own_text`` refuses those that spell a value otherwise than PostgreSQL.
-- ``calls`` finds their calls of functions such as `array_append`, and ``everyday`` prepares the arguments.
+- ``own_sql`` writes a site's own expressions, and ``formulas`` asks the reader what they mean.
 - ``json`` holds the keys and lookups of JSON.
 - For JSON and arrays, ``containers`` converts and ``by_value`` compares.
 - ``collecting`` holds the aggregates that SQLite lacks, such as ``ArrayAgg``.

@@ -33,7 +33,7 @@ ONLY_VALUE: Final = (
     '(WITH "the rows"("the value") AS {0} '
     'SELECT CASE count(*) WHEN 0 THEN NULL WHEN 1 THEN "the value" ELSE pg1_too_many_rows() END FROM "the rows")'
 )
-"""The template for a subquery that stands for one value. It fails for several rows, of which SQLite takes the first."""
+"""The template for a subquery that stands for one value. It fails for several rows; SQLite would take the first."""
 
 OPERATORS: Final[dict[type, str]] = {
     lookups.GreaterThan: ">",

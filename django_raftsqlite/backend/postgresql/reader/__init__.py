@@ -1,21 +1,23 @@
 """Reads the SQL that Django did not write: a cursor's statements, and a site's own expressions.
 
 PostgreSQL's parser gives a tree. The reader finds each name and type, and turns the tree into Django's expressions,
-which the ORM's translations then write for SQLite. It knows only what ``listing`` lists, and refuses the rest by name.
-All that happens before the driver, so the log holds SQL that every member replays.
+which the ORM's translations then write for SQLite. It knows only what ``listing`` lists, and refuses the rest by
+name. All that happens before the driver, so the log holds SQL that every member replays.
 
 The ways in:
 
 - ``statements`` prepares a cursor's statement, once for each text. ``results`` gives its rows psycopg's types.
+- ``series`` prepares the statements of a batch.
 - ``own_expressions`` reads a ``RawSQL``, or a class with its own SQL. ``stand_ins`` gets that SQL from the class.
+- ``arithmetic`` reads a template that computes a decimal, which is all that the SQLite setup needs.
 - ``sqlites`` recognizes SQLite's SQL, which runs unchanged.
 
 From the text to Django's expressions:
 
-- ``parser`` is the only module that knows the binding of libpg_query.
+- ``parser`` is the only module that knows the binding of libpg_query. ``texts`` parses a text with its parameters.
 - ``selects``, ``sources``, ``writes`` and ``definitions`` read the clauses, and ``rows`` writes a SELECT.
 - ``expressions`` reads the nodes of an expression, and ``labels`` names a result's columns.
-- ``operators``, ``comparisons``, ``patterns`` and ``containers`` have the operators.
+- ``operators``, ``comparisons``, ``patterns``, ``containers`` and ``subqueries`` have the operators.
 - ``functions``, ``moments``, ``aggregates`` and ``set_functions`` have the functions, and ``signatures`` picks one.
 - ``conversions`` has PostgreSQL's casts, and its rules for mixed types.
 

@@ -12,7 +12,7 @@ from django.db.models.expressions import OrderByList, Star
 
 from . import containers, datatypes
 from .containers import call
-from .conversions import as_text, canonical, converted, resolved, unified
+from .conversions import as_text, canonical, cast, converted, resolved, unified
 from .datatypes import BIGINT, BOOLEAN, FLOAT, INTEGER, JSON, JSONB, TEXT, UNTYPED, field_of_value, kind_of_field
 from .errors import invalid, unsupported
 from .nodes import Compiled, Row, Volatile, Written, all_of, kind, repeatable, retyped, typed
@@ -62,6 +62,7 @@ class Group(NamedTuple):
     def in_window(self, function: Any) -> Any:
         if self.over is None:
             return function
+        frame: Any
         partition, order, frame = self.over
         return models.Window(function, list(partition) or None, list(order) or None, frame, function.output_field)
 
@@ -72,9 +73,7 @@ class Group(NamedTuple):
 def _count(group: Group, node: Any = None) -> Any:
     if isinstance(node, Row):
         if group.is_distinct:
-            return _count(
-                group, call("json_array", JSONB, *(containers.embedded(each, JSONB) for each in node.operands))
-            )
+            return _count(group, containers.json_array(node.operands, JSONB))
         if node.is_of_table:
             raise unsupported("count() of a whole row, unlike count(*) or that of a column,")
         node = None
@@ -88,11 +87,13 @@ def _simple(function: Any, **options: Any) -> Callable[..., Any]:
 
 
 def _total(function: Any) -> Signatures:
-    """Return sum() or avg(). SQLite computes them for a value of an unknown type, which may be an integer or a float."""
+    """Return sum() or avg(). SQLite computes those of a value of an unknown type: an integer or a float."""
 
     def build(group: Group, node: Any) -> Any:
         if kind(node) == "other":
             return of_the_project(function.function, group, [node])
+        if kind(node) == "time":
+            node = cast(node, datatypes.DURATION)
         if kind(node) not in {"integer", "numeric", "float", "duration"}:
             raise invalid(f"function {function.function.lower()}({datatypes.shown(kind(node))}) does not exist")
         return group.of(group.django(function, node))
@@ -173,7 +174,8 @@ AGGREGATES: Final[dict[str, Signatures]] = {
     **dict.fromkeys(("variance", "var_samp"), _spread(models.Variance, is_sample=True)),
     "stddev_pop": _spread(models.StdDev, is_sample=False),
     "var_pop": _spread(models.Variance, is_sample=False),
-    **dict.fromkeys(("bool_and", "every"), {"boolean": _named("BOOL_AND")}),
+    "bool_and": {"boolean": _named("BOOL_AND")},
+    "every": {"boolean": _named("BOOL_AND")},
     "bool_or": {"boolean": _named("BOOL_OR")},
     **{name: {"integer": _named(name.upper())} for name in ("bit_and", "bit_or")},
     "string_agg": {"text text": _named("STRING_AGG", TEXT)},
@@ -201,6 +203,10 @@ def _positive(node: Any, function: str) -> int:
     return number
 
 
+def _tile(group: Group, count: Any) -> Any:
+    return group.in_window(functions.Ntile(_positive(count, "ntile"), output_field=INTEGER))
+
+
 def _neighbour(name: str) -> Signatures:
     def build(group: Group, value: Any, offset: Any = None, *default: Any) -> Any:
         rows = 1 if offset is None else integer_of(offset, f"the offset of {name}()")
@@ -226,11 +232,7 @@ WINDOW_FUNCTIONS: Final[dict[str, Signatures]] = {
     "dense_rank": _ranking(functions.DenseRank, BIGINT),
     "percent_rank": _ranking(functions.PercentRank, FLOAT),
     "cume_dist": _ranking(functions.CumeDist, FLOAT),
-    "ntile": {
-        "integer": lambda group, count: group.in_window(
-            functions.Ntile(_positive(count, "ntile"), output_field=INTEGER)
-        )
-    },
+    "ntile": {"integer": _tile},
     "lag": _neighbour("lag"),
     "lead": _neighbour("lead"),
     "first_value": {"any": partial(_value_in_frame, functions.FirstValue)},

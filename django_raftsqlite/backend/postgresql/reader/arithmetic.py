@@ -25,13 +25,14 @@ from .stand_ins import operand_name
 _COMPUTING: Final = frozenset(
     (
         *(f"operator {symbol}" for symbol in "+-*/%"),
-        *(f"function {name}" for name in "round ceil ceiling floor trunc mod sum".split()),
+        *(f"function {name}" for name in ("round", "ceil", "ceiling", "floor", "trunc", "mod", "sum")),
         "cast numeric",
     )
 )
 _ARITHMETIC: Final = _COMPUTING | {
-    *(f"function {name}" for name in "abs sign power avg min max count".split()),
-    *(f"node {name}" for name in "ColumnRef A_Const A_Expr FuncCall TypeCast CoalesceExpr MinMaxExpr".split()),
+    *(f"function {name}" for name in ("abs", "sign", "power", "avg", "min", "max", "count")),
+    *(f"node {name}" for name in ("ColumnRef", "A_Const", "A_Expr", "FuncCall", "TypeCast")),
+    *("node CoalesceExpr", "node MinMaxExpr"),
     *("form AEXPR_OP", "form AEXPR_NULLIF", "operator unary -"),
 }
 
@@ -41,9 +42,8 @@ def arithmetic_of(node: Any) -> Any:
     """Return the formula of a site's Func that computes a decimal, or None for any other node."""
     operands = node.source_expressions if isinstance(node, models.Func) else []
     kinds = {type_of(each).kind for each in operands}
-    if "numeric" not in kinds and not isinstance(
-        getattr(node, "__dict__", {}).get("output_field"), models.DecimalField
-    ):
+    declared = getattr(node, "__dict__", {}).get("output_field")
+    if "numeric" not in kinds and not isinstance(declared, models.DecimalField):
         return None
     names = list(map(operand_name, range(len(operands))))
     text = filled_template(node, list(map(quoted, names))) if kinds <= {"integer", "numeric"} else None
@@ -54,7 +54,8 @@ def arithmetic_of(node: Any) -> Any:
         items = items_of([tree])
         if not items <= _ARITHMETIC or items.isdisjoint(_COMPUTING):
             return None
-        reading = Reading(None, None, Parameters((), None, is_kept=False), None, read, lambda _: False)  # type: ignore[arg-type]
+        unused: Any = None  # plain arithmetic needs no connection, no compiler, no table and no subquery
+        reading = Reading(unused, unused, Parameters((), unused, is_kept=False), unused, unused, lambda _: False)
         found = read(tree, Scope(reading, relations=[Relation(None, None, list(map(Column, names, operands)))]))
     except (OnlyForSqlite, NotSupportedError, ProgrammingError):
         return None

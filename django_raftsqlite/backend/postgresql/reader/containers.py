@@ -18,7 +18,7 @@ from .comparisons import no_operator
 from .conversions import as_text, canonical, common_field, converted, converts, resolved, unified
 from .datatypes import BOOLEAN, BUILT_JSONB, INTEGER, JSON, JSONB, TEXT, TEXTS, UNTYPED, field_of_value, kind_of_field
 from .errors import invalid, unsupported
-from .nodes import Row, Written, kind, left_side, repeatable, retyped
+from .nodes import Row, Written, kind, left_side, null, repeatable, retyped
 
 
 def call(function: str, field: Any, *arguments: Any) -> Any:
@@ -80,6 +80,10 @@ def _without(document: Any, what: Any) -> Any:
     return call("pg3_json_remove", JSONB, canonical(document), resolved(what))
 
 
+def _without_path(document: Any, path: Any) -> Any:
+    return call("pg3_json_remove_path", JSONB, canonical(document), converted(path, TEXTS))
+
+
 _STEPS: Final = {"text", "integer"}
 _JSON_OPERATORS: Final[dict[str, tuple[set[str], Callable[[Any, Any], Any]]]] = {
     "->": (_STEPS, lambda left, right: _like_the_whole(_member(left, right), left)),
@@ -93,10 +97,7 @@ _JSON_OPERATORS: Final[dict[str, tuple[set[str], Callable[[Any, Any], Any]]]] = 
     "?&": ({"array"}, lambda left, right: _has_keys(left, right, needs_all=True)),
     "||": ({"json"}, lambda left, right: call("pg3_json_concat", JSONB, canonical(left), canonical(right))),
     "-": ({*_STEPS, "array"}, _without),
-    "#-": (
-        {"array"},
-        lambda left, right: call("pg3_json_remove_path", JSONB, canonical(left), converted(right, TEXTS)),
-    ),
+    "#-": ({"array"}, _without_path),
 }
 """For each operator, the kinds of its right operand, and its function. The left operand is JSON."""
 _ARRAY_TESTS: Final = {
@@ -112,10 +113,11 @@ def operate(symbol: str, left: Any, right: Any) -> Any:
     kinds = {kind(left), kind(right)}
     if "array" in kinds and "json" not in kinds and symbol in {"||", *_ARRAY_TESTS}:
         return _joined_arrays(left, right) if symbol == "||" else _array_test(symbol, left, right)
-    allowed, function = _JSON_OPERATORS.get(symbol, (set(), operate))
-    if not (converts(kind(left), "json") and any(converts(kind(right), each) for each in allowed)):
-        raise no_operator(symbol, left, right)
-    return function(left, right)
+    if symbol in _JSON_OPERATORS and converts(kind(left), "json"):
+        allowed, function = _JSON_OPERATORS[symbol]
+        if any(converts(kind(right), each) for each in allowed):
+            return function(left, right)
+    raise no_operator(symbol, left, right)
 
 
 def embedded(node: Any, field: Any) -> Any:
@@ -138,9 +140,8 @@ def json_object(arguments: Sequence[Any], field: Any) -> Any:
     """Return the object of some keys and values, which take turns."""
     if len(arguments) % 2:
         raise invalid("argument list must have even number of elements")
-    pairs = [
-        (as_text(key), embedded(value, field)) for key, value in zip(arguments[::2], arguments[1::2], strict=True)
-    ]
+    given = zip(arguments[::2], arguments[1::2], strict=True)
+    pairs = [(as_text(key), embedded(value, field)) for key, value in given]
     has_known_keys = all(isinstance(key, models.Value) for key, _ in pairs)
     if field is not JSON and has_known_keys:  # in jsonb, the keys are sorted, and the last of equal ones wins
         by_key = {key.value: (key, value) for key, value in pairs}
@@ -169,9 +170,8 @@ def array(elements: Sequence[Any], field: Any = None) -> Any:
     if kind_of_field(field) == "array":  # its elements become a further dimension
         return Written("pg1_array({0}, {1})", field, *_listed(elements, field))
     if field is datatypes.NUMERIC and elements:
-        field = common_field(
-            [Written("", datatypes.array_of(field_of_value(each))) for each in elements], "ARRAY"
-        ).base_field
+        as_arrays = [null(datatypes.array_of(field_of_value(each))) for each in elements]
+        field = common_field(as_arrays, "ARRAY").base_field  # which has the most places
     return Written("pg1_array({0}, {1})", datatypes.array_of(field), *_listed(elements, field))
 
 
@@ -217,13 +217,10 @@ def subscripted(whole: Any, positions: list[Any]) -> Any:
             whole = _member(whole, step)
         return whole
     if kind(whole) != "array":
-        raise invalid(
-            f"cannot subscript type {datatypes.shown(kind(whole))} because it does not support subscripting"
-        )
+        raise invalid(f"cannot subscript type {datatypes.shown(kind(whole))}")
     # A position before the first is beyond any array too. A part of an array with more dimensions is NULL.
-    steps = [
-        f"'[' || iif({{{place}}} < 1, {2**31 - 1}, {{{place}}} - 1) || ']'" for place in range(1, len(positions) + 1)
-    ]
+    places = range(1, len(positions) + 1)
+    steps = [f"'[' || iif({{{place}}} < 1, {2**31 - 1}, {{{place}}} - 1) || ']'" for place in places]
     path = f"'$' || {' || '.join(steps)}"
     operands = [whole, *(_position(each) for each in positions)]
     found = Written(f"iif(json_type({{0}}, {path}) = 'array', NULL, {{0}} ->> ({path}))", UNTYPED, *operands)

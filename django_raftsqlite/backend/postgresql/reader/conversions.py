@@ -139,6 +139,12 @@ def _cast(node: Any, field: Any) -> Any:
         return Written("pg1_real({0})", field, _cast(node, datatypes.FLOAT))
     if "json" in {source, target} or source == target == "array":
         return _cast_of_container(node, present, field)
+    return _cast_of_scalar(node, field)
+
+
+def _cast_of_scalar(node: Any, field: Any) -> Any:
+    source = kind(node)
+    target = kind_of_field(field)
     if (source, target) in _TEMPLATES:
         return Written(_TEMPLATES[source, target], field, node)
     if source == "other" and target not in {*NUMBERS, "text"}:
@@ -209,7 +215,7 @@ def as_text(node: Any) -> Any:
 
 
 def equality_key(node: Any, field: Any) -> Any:
-    """Return a node that SQLite finds equal to another key of the field's type if PostgreSQL finds the values equal."""
+    """Return a key of the field's type. SQLite finds two keys equal if PostgreSQL finds their values equal."""
     return by_value(converted(node, JSONB if kind_of_field(field) == "json" else field))
 
 
@@ -228,10 +234,10 @@ def assignment(node: Any, column: Any) -> Any:
     source = _checked_kind(node)
     target = kind_of_field(field)
     is_allowed = target == "text" or converts(source, target) or (source, target) in _CASTS
-    if not is_allowed or (source != target and {source, target} & {"boolean", "json"} and (source, target) in _CASTS):
-        raise invalid(
-            f'column "{column.column}" is of type {shown(target)} but expression is of type {shown(source)}'
-        )
+    needs_cast = (source, target) in _CASTS and not {source, target}.isdisjoint(("boolean", "json"))
+    if needs_cast or not is_allowed:
+        mismatch = f"is of type {shown(target)} but expression is of type {shown(source)}"
+        raise invalid(f'column "{column.column}" {mismatch}')
     if name := search.search_type(field):
         return converted(node, datatypes.NAMED[name])
     if source in {"unknown", "other"} and target != "other":

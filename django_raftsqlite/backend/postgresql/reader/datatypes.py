@@ -11,13 +11,13 @@ from ..containers import ArrayType, element_field, field_of, is_array, kind_of
 from ..expressions import float4, search, types
 
 
-class Timestamp(models.DateTimeField):  # type: ignore[type-arg]
+class Timestamp(models.DateTimeField):
     """The type `timestamp`, which has no time zone."""
 
     postgresql_type = types.TIMESTAMP
 
 
-class TimeWithZone(models.TimeField):  # type: ignore[type-arg]
+class TimeWithZone(models.TimeField):
     """The type of CURRENT_TIME: a time of day in the connection's zone."""
 
 
@@ -26,16 +26,16 @@ class PlainJson(models.JSONField):
 
 
 class BuiltJsonb(models.JSONField):
-    """The `jsonb` that a function has built. Its text is canonical, except that a decimal keeps the zeros at its end."""
+    """The `jsonb` that a function has built. Its text is canonical, except that decimals keep their last zeros."""
 
 
-class Real(models.FloatField):  # type: ignore[type-arg]
+class Real(models.FloatField):
     """The type `real`; see :mod:`~..expressions.float4`."""
 
     is_real = True
 
 
-class SearchType(models.Field):  # type: ignore[type-arg]
+class SearchType(models.Field):
     """The type `tsvector` or `tsquery`, which is the field's name."""
 
 

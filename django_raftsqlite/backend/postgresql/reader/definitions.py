@@ -20,7 +20,7 @@ from .errors import OnlyForSqlite, unsupported
 from .expressions import constant_value, read
 from .nodes import value_sql
 from .parameters import inlined
-from .parser import Tree, name_of, nodes_of, words
+from .parser import Tree, name_of, nodes_of
 from .rows import aliased
 from .scopes import Column, Relation, Scope, TableRelation, column_of
 from .selects import read_select
@@ -29,6 +29,8 @@ from .tables import field_of_declared, named
 
 Edit: TypeAlias = tuple[int, int, str]
 """The start and the end of a part of the text, and the SQL that replaces it."""
+_Tokens: TypeAlias = Sequence[tuple[int, Token]]
+"""The tokens of a text, each with its position."""
 
 _SERIALS: Final = frozenset(("serial", "serial2", "serial4", "serial8", "smallserial", "bigserial"))
 
@@ -62,23 +64,19 @@ def _after_keyword(text: str, keyword: str) -> int:
 
 
 def _query(tree: Tree, text: str, scope: Scope, *, lists_types: bool) -> Iterator[Edit]:
-    if (
-        "SelectStmt" not in tree["query"]
-        or "skipData" in tree.get("into", ())
-        or tree.get("withCheckOption", "NO_CHECK_OPTION") != "NO_CHECK_OPTION"
-    ):
+    has_ending = "skipData" in tree.get("into", ()) or tree.get("withCheckOption") not in {None, "NO_CHECK_OPTION"}
+    if has_ending or "SelectStmt" not in tree["query"]:  # SQLite says that it lacks those
         return
     constants = Scope(replace(scope.reading, parameters=scope.reading.parameters.as_constants()))
     select = read_select(tree["query"]["SelectStmt"], constants).for_new_values().computed_once()
     nodes = [canonical(each) if field_of_value(each) is BUILT_JSONB else each for each in select.nodes]
-    columns = aliased(
-        [value_sql(each, scope.reading.compiler) for each in nodes], [each.name for each in select.columns]
-    )
+    values = [value_sql(each, scope.reading.compiler) for each in nodes]
+    columns = aliased(values, [each.name for each in select.columns])
     comment = f"/* types: {' '.join(name_of_type(field_of_value(each)) for each in nodes)} */ " if lists_types else ""
     yield _after_keyword(text, "AS"), len(text), f" {comment}{inlined(select.sql(columns), with_floats=True)[0]}"
 
 
-def _parenthesis_after(tokens: Sequence[tuple[int, Token]], position: int) -> tuple[int, int]:
+def _parenthesis_after(tokens: _Tokens, position: int) -> tuple[int, int]:
     """Return the positions of the first opening parenthesis from a position on, and of its closing one."""
     opened = []
     for start, token in tokens:
@@ -108,11 +106,8 @@ def _index(tree: Tree, text: str, scope: Scope) -> Iterator[Edit]:
     commas = [opening + 1 + start for start, token in outer_tokens(inner) if token.text == ","]
     for element, (before, _) in zip(elements, pairwise([opening, *commas, closing]), strict=True):
         if "expr" in element:
-            yield (
-                before + 1,
-                _parenthesis_after(tokens, before + 1)[1] + 1,
-                stored_expression(element["expr"], relation, scope),
-            )
+            _, end = _parenthesis_after(tokens, before + 1)
+            yield before + 1, end + 1, stored_expression(element["expr"], relation, scope)
     if "whereClause" in tree:
         yield _after_keyword(text, "WHERE"), len(text), f" {stored_expression(tree['whereClause'], relation, scope)}"
 
@@ -121,9 +116,8 @@ def _declared_column(definition: Tree) -> Column:
     type_name = definition.get("typeName", {"names": []})
     sizes = ",".join(str(constant_value(each.get("A_Const", {}))) for each in type_name.get("typmods", ()))
     declared_type = f"{name_of(type_name['names'])}{sizes and f'({sizes})'}{'[]' * ('arrayBounds' in type_name)}"
-    return Column(
-        definition["colname"], column_of(None, named(field_of_declared(declared_type), definition["colname"]))
-    )
+    name = definition["colname"]
+    return Column(name, column_of(None, named(field_of_declared(declared_type), name)))
 
 
 def _table(tree: Tree, text: str, scope: Scope) -> Iterator[Edit]:
@@ -131,13 +125,9 @@ def _table(tree: Tree, text: str, scope: Scope) -> Iterator[Edit]:
     definitions = [parts for kind, parts in nodes if kind == "ColumnDef"]
     name = tree["relation"]["relname"]
     is_models = "cmds" not in tree and scope.reading.catalog.has_model(name)  # `migrate` says how to mend that table
-    for each in definitions:
-        if (
-            not is_models
-            and (type_name := words(each.get("typeName", {}).get("names", [])))
-            and type_name[-1] in _SERIALS
-        ):
-            raise unsupported(f"the type {type_name[-1]}, which gives no numbers here, unlike integer PRIMARY KEY,")
+    serials = _SERIALS & {name_of(each["typeName"]["names"]) for each in definitions if "typeName" in each}
+    if serials and not is_models:
+        raise unsupported(f"the type {min(serials)}, which gives no numbers here, unlike integer PRIMARY KEY,")
     constraints = [parts for kind, parts in nodes if kind == "Constraint" and "raw_expr" in parts]
     if not constraints:
         return
@@ -150,9 +140,7 @@ def _table(tree: Tree, text: str, scope: Scope) -> Iterator[Edit]:
             yield *span, f"({stored_expression(each['raw_expr'], relation, scope)})"
 
 
-def _span_of_expression(
-    constraint: Tree, tokens: Sequence[tuple[int, Token]], position: int
-) -> tuple[int, int] | None:
+def _span_of_expression(constraint: Tree, tokens: _Tokens, position: int) -> tuple[int, int] | None:
     """Return where a constraint's expression stands, or None for a default that SQLite takes as it is."""
     if constraint["contype"] == "CONSTR_DEFAULT":
         following = [(start, token) for start, token in tokens if start >= position]

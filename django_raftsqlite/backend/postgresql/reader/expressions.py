@@ -166,11 +166,8 @@ def _operand_beside(left: Any, tree: Tree, scope: Scope, symbol: str) -> Any:
 def _in_list(symbol: str, parts: Tree, scope: Scope) -> Any:
     value = read(parts["lexpr"], scope)
     items = parts["rexpr"]["List"]["items"]
-    if (
-        len(items) == 1
-        and "ParamRef" in items[0]
-        and scope.reading.parameters.has_tuple(items[0]["ParamRef"]["number"] - 1)
-    ):
+    parameter = items[0].get("ParamRef") if len(items) == 1 else None
+    if parameter and scope.reading.parameters.has_tuple(parameter["number"] - 1):
         found = subqueries.among(value, subqueries.elements(read(items[0], scope), value, scope.reading))
     else:
         found = _among_plain_values(value, items, scope) or comparisons.among(value, read_all(items, scope))
@@ -179,29 +176,23 @@ def _in_list(symbol: str, parts: Tree, scope: Scope) -> Any:
 
 def _among_plain_values(value: Any, items: list[Tree], scope: Scope) -> Any:
     """Return IN for a list of ordinary values, which may be very long. Return None for any other list."""
-    if kind(value) in {"unknown", "other", "row", "months", "json", "array"} or (
-        kind(value) == "text" and type(value) is not Col
-    ):
+    is_computed_text = kind(value) == "text" and type(value) is not Col
+    if is_computed_text or kind(value) in {"unknown", "other", "row", "months", "json", "array"}:
         return None
     spell = speller(datatypes.field_of_value(value), is_assigned=False)
     try:
         values = [plain_value(each, scope, spell) for each in items]
     except Unfit:
         return None
-    return Written(
-        "({0} IN {1})", BOOLEAN, value, Compiled((f"({', '.join(['%s'] * len(values))})", values), UNTYPED)
-    )
+    placeholders = ", ".join(["%s"] * len(values))
+    return Written("({0} IN {1})", BOOLEAN, value, Compiled((f"({placeholders})", values), UNTYPED))
 
 
 def _with_array(symbol: str, parts: Tree, scope: Scope) -> Any:
     value = read(parts["lexpr"], scope)
     elements = subqueries.elements(read(parts["rexpr"], scope), value, scope.reading)
-    return subqueries.quantified(
-        symbol,
-        resolved(value, datatypes.field_of_value(elements.nodes[0])),
-        elements,
-        is_all=parts["kind"] == "AEXPR_OP_ALL",
-    )
+    value = resolved(value, datatypes.field_of_value(elements.nodes[0]))
+    return subqueries.quantified(symbol, value, elements, is_all=parts["kind"] == "AEXPR_OP_ALL")
 
 
 def _between(symbol: str, parts: Tree, scope: Scope) -> Any:
@@ -234,9 +225,8 @@ def _logic(parts: Tree, scope: Scope) -> Any:
 def _boolean_test(parts: Tree, scope: Scope) -> Any:
     test = parts["booltesttype"].replace("_", " ")
     value = condition(read(parts["arg"], scope), test)
-    return Written(
-        f"({{0}} {test.replace('UNKNOWN', 'NULL').replace('TRUE', '1').replace('FALSE', '0')})", BOOLEAN, value
-    )
+    for_sqlite = test.replace("UNKNOWN", "NULL").replace("TRUE", "1").replace("FALSE", "0")
+    return Written(f"({{0}} {for_sqlite})", BOOLEAN, value)
 
 
 def _case(parts: Tree, scope: Scope) -> Any:
@@ -277,8 +267,24 @@ _INTERVAL_UNITS: Final = {2: "month", 4: "year", 8: "day", 1024: "hour", 2048: "
 """The units that may follow an interval's literal, by the parser's code for them."""
 CASTS: Final = {**datatypes.NAMED, "varchar": TEXT, "regconfig": TEXT}
 _OTHER_TYPES: Final = frozenset(
-    "bit box bpchar char cidr circle citext daterange hstore int4range int8range jsonpath line lseg ltree macaddr money "
-    "name numrange oid path point polygon record timetz tsrange tstzrange varbit xid xml".split()
+    (
+        *("bit", "varbit", "bpchar", "char", "citext", "name", "money", "timetz", "cidr", "macaddr", "oid", "xid"),
+        *(
+            "box",
+            "circle",
+            "line",
+            "lseg",
+            "path",
+            "point",
+            "polygon",
+            "hstore",
+            "jsonpath",
+            "ltree",
+            "record",
+            "xml",
+        ),
+        *("daterange", "int4range", "int8range", "numrange", "tsrange", "tstzrange"),
+    )
 )
 """The types of PostgreSQL and of its usual extensions that the reader does not list."""
 
@@ -286,7 +292,7 @@ _OTHER_TYPES: Final = frozenset(
 def field_of_type(type_name: Tree) -> Any:
     """Return the field for a TypeName, with its length, or its digits and places."""
     name = name_of(type_name["names"])
-    if name in _OTHER_TYPES or name.startswith("reg") and name not in CASTS:
+    if name in _OTHER_TYPES or (name.startswith("reg") and name not in CASTS):
         raise unsupported(f"a cast to the type {'char' if name == 'bpchar' else name}")
     if name not in CASTS:
         raise invalid(f'type "{name}" does not exist')
@@ -347,9 +353,8 @@ def _subscripts(parts: Tree, scope: Scope) -> Any:
         return containers.subscripted(whole, read_all([each["uidx"] for each in steps], scope))
     if len(steps) > 1:
         raise unsupported("a slice of several dimensions")
-    return containers.sliced(
-        whole, *(read(steps[0][end], scope) if end in steps[0] else None for end in ("lidx", "uidx"))
-    )
+    ends = (read(steps[0][end], scope) if end in steps[0] else None for end in ("lidx", "uidx"))
+    return containers.sliced(whole, *ends)
 
 
 def _collate(parts: Tree, scope: Scope) -> Any:
@@ -359,17 +364,15 @@ def _collate(parts: Tree, scope: Scope) -> Any:
     name = name_of(parts["collname"])
     if not django_functions.Collate.collation_re.match(name.replace(".", "_")):
         raise unsupported(f"the collation {name}")
-    collated = django_functions.Collate(converted(node, TEXT), "C")
+    collated: Any = django_functions.Collate(converted(node, TEXT), "C")
     collated.collation = name
     return collated
 
 
 # ---- calls
 
-_CALL_PARTS: Final = frozenset(
-    "funcname args agg_order agg_filter over agg_within_group agg_star agg_distinct funcformat location".split()
-)
 _OF_AGGREGATES: Final = ("agg_order", "agg_filter", "over", "agg_star", "agg_distinct")
+_CALL_PARTS: Final = frozenset(("funcname", "args", "agg_within_group", "funcformat", "location", *_OF_AGGREGATES))
 
 
 def _call(parts: Tree, scope: Scope) -> Any:
@@ -393,7 +396,8 @@ def _call(parts: Tree, scope: Scope) -> Any:
         raise OnlyForSqlite
     if name == "like_escape":
         return patterns.with_escape(*nodes)
-    if not (signatures := functions.FUNCTIONS.get(name) or moments.FUNCTIONS.get(name)):
+    signatures = functions.FUNCTIONS.get(name) or moments.FUNCTIONS.get(name) or functions.OF_DJANGO.get(name)
+    if not signatures:
         raise no_function(name)
     if any(each in parts for each in _OF_AGGREGATES):
         raise invalid(f"{name} is not an aggregate function")
@@ -403,9 +407,8 @@ def _call(parts: Tree, scope: Scope) -> Any:
 
 def _has_sqlites_path(nodes: list[Any]) -> bool:
     """Return whether a call's second argument is a path of SQLite's. PostgreSQL's functions take no text there."""
-    return len(nodes) > 1 and (
-        kind(nodes[1]) == "text" or (kind(nodes[1]) == "unknown" and is_path(nodes[1].value_now()))
-    )
+    second = kind(nodes[1]) if len(nodes) > 1 else None
+    return second == "text" or (second == "unknown" and is_path(nodes[1].value_now()))
 
 
 def _check_aggregate(name: str, parts: Tree) -> None:

@@ -78,12 +78,17 @@ _NUMBERS: Final[dict[str, Signatures]] = {
     **{name.lower(): {"float": _django(getattr(functions, name), FLOAT)} for name in _OF_FLOATS},
     **{name: {"float": _sql(name, FLOAT)} for name in ("sinh", "cosh", "tanh", "asinh")},
     **{name: {"float": _written(f"ifnull({name}({{0}}), {_OUT_OF_DOMAIN})", FLOAT)} for name in ("acosh", "atanh")},
-    **dict.fromkeys(("ceil", "ceiling"), {"number": _django(functions.Ceil)}),
-    **dict.fromkeys(("power", "pow"), {"number number": partial(operators.operate, "^")}),
+    **{name: {"number": _django(functions.Ceil)} for name in ("ceil", "ceiling")},
+    **{name: {"number number": partial(operators.operate, "^")} for name in ("power", "pow")},
     "floor": {"number": _django(functions.Floor)},
     "atan2": {"float float": _django(functions.ATan2, FLOAT)},
-    # A cast to an integer rounds a float half to even, as PostgreSQL's round() does.
-    "round": {**_by_type(_rounded, lambda node: cast(cast(node, BIGINT), FLOAT)), "numeric integer": _rounded},
+    "round": {
+        # A cast to an integer rounds a float half to even, as PostgreSQL's round() does.
+        **_by_type(_rounded, lambda node: cast(cast(node, BIGINT), FLOAT)),
+        "numeric integer": _rounded,
+        # PostgreSQL lacks this one, and SQL for SQLite is full of it.
+        "float integer": lambda node, places: cast(_rounded(cast(node, datatypes.NUMERIC), places), FLOAT),
+    },
     "trunc": {**_by_type(_truncated, _sql("trunc", FLOAT)), "numeric integer": _truncated},
     "mod": {"any any": partial(operators.operate, "%")},
     "log": {**_LOG10, "numeric numeric": _django(functions.Log)},
@@ -139,22 +144,18 @@ def _substring(text: Any, start: Any) -> Any:
 
 
 _TEXT: Final[dict[str, Signatures]] = {
-    **{
-        name.lower(): {"text": _django(getattr(functions, name), TEXT)}
-        for name in ("Lower", "Upper", "Reverse", "MD5")
-    },
-    **{
-        name.lower(): {"text integer": _django(getattr(functions, name), TEXT)}
-        for name in ("Left", "Right", "Repeat")
-    },
-    **{
-        name.lower(): dict.fromkeys(("text integer", "text integer text"), _django(getattr(functions, name), TEXT))
-        for name in ("LPad", "RPad")
-    },
-    **{
-        name: dict.fromkeys(("text", "text text"), _sql(name.removeprefix("b"), TEXT))
-        for name in ("btrim", "ltrim", "rtrim")
-    },
+    "lower": {"text": _django(functions.Lower, TEXT)},
+    "upper": {"text": _django(functions.Upper, TEXT)},
+    "reverse": {"text": _django(functions.Reverse, TEXT)},
+    "md5": {"text": _django(functions.MD5, TEXT)},
+    "left": {"text integer": _django(functions.Left, TEXT)},
+    "right": {"text integer": _django(functions.Right, TEXT)},
+    "repeat": {"text integer": _django(functions.Repeat, TEXT)},
+    "lpad": dict.fromkeys(("text integer", "text integer text"), _django(functions.LPad, TEXT)),
+    "rpad": dict.fromkeys(("text integer", "text integer text"), _django(functions.RPad, TEXT)),
+    "btrim": dict.fromkeys(("text", "text text"), _sql("trim", TEXT)),
+    "ltrim": dict.fromkeys(("text", "text text"), _sql("ltrim", TEXT)),
+    "rtrim": dict.fromkeys(("text", "text text"), _sql("rtrim", TEXT)),
     **dict.fromkeys(("char_length", "character_length"), _LENGTH),
     **dict.fromkeys(("position", "strpos"), _POSITION),
     "length": {**_LENGTH, "binary": _sql("length", INTEGER)},
@@ -253,19 +254,24 @@ def _search(name: str, field: Any, *signatures: str) -> Signatures:
     return dict.fromkeys(signatures, lambda *nodes: SearchCall(name, field, *map(resolved, nodes)))
 
 
+_SIMILARITIES: Final = ("similarity", "word_similarity", "strict_word_similarity")
 _SEARCH: Final[dict[str, Signatures]] = {
     "to_tsvector": _search("to_tsvector", TSVECTOR, "text", "text text"),
     **{name: _search(name, TSQUERY, "text", "text text") for name in QUERY_FUNCTIONS},
     **{name: _search(name, FLOAT, "any any", "any any any", "any any any any") for name in ("ts_rank", "ts_rank_cd")},
-    **{
-        name: _search(name, FLOAT, "text text")
-        for name in ("similarity", "word_similarity", "strict_word_similarity")
-    },
+    **{name: _search(name, FLOAT, "text text") for name in _SIMILARITIES},
     "setweight": _search("setweight", TSVECTOR, "any text"),
     "unaccent": _search("unaccent", TEXT, "text"),
 }
 
 FUNCTIONS: Final = _NUMBERS | _TEXT | _ARRAYS | _JSON | _SEARCH
+
+OF_DJANGO: Final[dict[str, Signatures]] = {
+    "rand": _NUMBERS["random"],
+    "uuidv4": _NUMBERS["gen_random_uuid"],
+    "uuidv7": {"": partial(Volatile, "uuidv7()", datatypes.UUID)},
+}
+"""The random functions that Django gives SQLite. PostgreSQL 15 lacks them, but a statement with one is still read."""
 
 
 # ---- the functions with a syntax of their own
@@ -281,7 +287,6 @@ def null_if(first: Any, second: Any) -> Any:
     operators.operate("=", first, second)  # which fails unless the two can be compared
     both, field = unified([first, second], "NULLIF")
     if kind(first) in {"date", "timestamp"} or kind(first) == kind(second) == "integer":
-        return functions.NullIf(
-            first, both[1] if kind(second) == "unknown" else second, output_field=field_of_value(first)
-        )
+        other = both[1] if kind(second) == "unknown" else second
+        return functions.NullIf(first, other, output_field=field_of_value(first))
     return functions.NullIf(*both, output_field=field)

@@ -9,6 +9,8 @@ from .parser import Tree, split, words
 
 _FIXED: Final = {"CoalesceExpr": "coalesce", "A_ArrayExpr": "array", "RowExpr": "row"}
 _SUBQUERIES: Final = {"EXISTS_SUBLINK": "exists", "ARRAY_SUBLINK": "array"}
+_WITHOUT_CAST: Final = frozenset(("integer", "numeric", "text", "boolean", "other"))
+"""The kinds of parameters that psycopg writes without a cast. A cast names a column after its type."""
 
 
 def label_of(target: Tree, field: Any = datatypes.UNTYPED) -> str:
@@ -50,14 +52,8 @@ def _of_subquery(link: Tree) -> str | None:
 
 def _last_resort(tree: Tree, field: Any) -> str:
     kind, parts = split(tree)
-    if kind == "ParamRef" and datatypes.kind_of_field(field) not in {
-        "integer",
-        "numeric",
-        "text",
-        "boolean",
-        "other",
-    }:
-        return datatypes.name_of_type(field).removesuffix("[]").partition(":")[0]  # psycopg writes it with a cast
+    if kind == "ParamRef" and datatypes.kind_of_field(field) not in _WITHOUT_CAST:
+        return datatypes.name_of_type(field).removesuffix("[]").partition(":")[0]
     if kind == "TypeCast":
         return words(parts["typeName"]["names"])[-1]
     if kind in {"CollateClause", "A_Indirection"}:

@@ -103,9 +103,8 @@ def _extract(connection: Any, name: Any, value: Any) -> Any:
     if unit in _BY_DATE_PART:
         return call("date_part", numeric(_BY_DATE_PART[unit]), models.Value(unit), value)
     is_epoch = unit == "epoch"
-    part = functions.Extract(
-        value, _BY_DJANGO[unit], UTC if is_epoch and zone else zone, output_field=numeric(6 if is_epoch else 0)
-    )
+    zone = UTC if is_epoch and zone else zone
+    part = functions.Extract(value, _BY_DJANGO[unit], zone, output_field=numeric(6 if is_epoch else 0))
     return cast(part, numeric(0, 20)) if is_epoch and found == "date" else part
 
 
@@ -208,13 +207,17 @@ def make_interval(arguments: dict[str, Any]) -> Any:
     return found
 
 
+def _from_epoch(connection: Any, seconds: Any) -> Any:
+    return call("pg3_from_epoch", DATETIME, seconds, models.Value(connection.timezone_name))
+
+
 def _age(_connection: Any, *moments: Any) -> Any:
     *later, earlier = (converted(each, TIMESTAMP) for each in moments)
     return Age(later[0] if later else converted(cast(now(), DATE), TIMESTAMP), earlier)
 
 
 FUNCTIONS: Final[dict[str, Signatures]] = {
-    **dict.fromkeys(("now", "statement_timestamp"), {"": lambda _: now()}),
+    **{name: {"": lambda _: now()} for name in ("now", "statement_timestamp")},
     "date": {"any": lambda _, value: cast(value, DATE)},
     "extract": {"text any": _extract},
     "date_part": {"text any": _date_part},
@@ -232,10 +235,6 @@ FUNCTIONS: Final[dict[str, Signatures]] = {
         "duration text": _no_interval_to_char,
     },
     "to_date": {"text text": lambda _, *nodes: call("pg3_to_date", DATE, *nodes)},
-    "to_timestamp": {
-        "float": lambda connection, seconds: call(
-            "pg3_from_epoch", DATETIME, seconds, models.Value(connection.timezone_name)
-        )
-    },
+    "to_timestamp": {"float": _from_epoch},
     "make_date": {"integer integer integer": lambda _, *nodes: call("pg3_make_date", DATE, *nodes)},
 }

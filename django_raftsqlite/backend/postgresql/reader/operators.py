@@ -16,7 +16,7 @@ from . import comparisons, containers, datatypes, patterns
 from .comparisons import no_operator
 from .conversions import as_text, converted
 from .datatypes import BOOLEAN, DURATION, FLOAT, INTEGER, TEXT, TSQUERY, TSVECTOR, UNTYPED, field_of_value
-from .errors import OnlyForSqlite, invalid, unsupported
+from .errors import invalid, unsupported
 from .nodes import Months, Written, kind, typed
 
 _ARITHMETIC: Final = {"+": "+", "-": "-", "*": "*", "/": "/", "%": "%%", "^": "^"}
@@ -58,8 +58,6 @@ def operate(symbol: str, left: Any, right: Any) -> Any:
 
 def operate_on_one(symbol: str, node: Any) -> Any:
     """Return `symbol node`."""
-    if symbol == "?":
-        raise OnlyForSqlite  # its placeholder, before a number
     if symbol not in UNARY:
         raise unsupported(f"the operator {symbol} before a value")
     found = kind(node)
@@ -79,14 +77,9 @@ def operate_on_one(symbol: str, node: Any) -> Any:
 def _arithmetic(symbol: str, left: Any, right: Any) -> Any:
     if "months" in {kind(left), kind(right)}:
         return _with_months(symbol, left, right)
-    if (
-        {kind(left), kind(right)} <= {"other", "integer"}
-        and "other" in {kind(left), kind(right)}
-        and symbol not in "^#"
-    ):
-        return Written(
-            f"({{0}} {_CONNECTORS[symbol]} {{1}})", UNTYPED, left, right
-        )  # it may be an integer or a float
+    if {kind(left), kind(right)} in ({"other"}, {"other", "integer"}) and symbol not in "^#":
+        # SQLite computes with a value of an unknown type, which may be an integer or a float.
+        return Written(f"({{0}} {_CONNECTORS[symbol]} {{1}})", UNTYPED, left, right)
     left, right = _beside(symbol, left, right, is_left=True), _beside(symbol, right, left, is_left=False)
     kinds = kind(left), kind(right)
     if not _exists(symbol, *kinds):

@@ -1,6 +1,6 @@
 """Reads a site's own SQL within the ORM's query: ``RawSQL``, ``extra()``, and each class that writes its own.
 
-The result is a *formula*: the same value in Django's expressions, which the translations then take in the node's place.
+The result is a *formula*: the same value in Django's expressions. The translations take it in the node's place.
 """
 
 from __future__ import annotations
@@ -211,14 +211,15 @@ class OwnExpressions:
         compiler = query.get_compiler(connection=self.compiler.connection, elide_empty=False)
         sql = compiler.as_sql()
         selected = compiler.select[: compiler.col_count]
-        columns = [
-            Column(alias or getattr(getattr(node, "target", None), "column", ""), node) for node, _, alias in selected
-        ]
-        shapes = [shape_of(each, compiler) for each in columns]
+        shapes = [shape_of(Column(alias or _column_name(node), node), compiler) for node, _, alias in selected]
         if query.combinator:
             shapes = [each._replace(is_exact=False) for each in shapes]
         names = ", ".join(map(name_at, range(len(shapes))))
         return Cte(fill(f'(WITH "the rows"({names}) AS ({{0}}) SELECT * FROM "the rows")', sql), shapes)
+
+
+def _column_name(node: Any) -> str:
+    return str(node.target.column) if isinstance(node, Col) else ""
 
 
 def _untyped(literal: Any) -> Any:
@@ -248,11 +249,10 @@ def _relations(query: Any, reading: Reading) -> Iterator[Relation]:
         if table is None and (catalog.has_model(name) or name in query.extra_tables):
             table = catalog.table(name.strip('"'))
         shown = alias.strip('"')
-        yield (
-            OpenRelation(shown, shown)
-            if table is None
-            else TableRelation(shown, alias if query.alias_cols else None, table)
-        )
+        if table is None:
+            yield OpenRelation(shown, shown)
+        else:
+            yield TableRelation(shown, alias if query.alias_cols else None, table)
 
 
 def reading_within(compiler: Any, function: Callable[..., Any], *arguments: Any) -> Any:

@@ -1,8 +1,8 @@
 """Constants and parameters as nodes.
 
-A statement is read once, and then runs with other values. So its parameters become slots, and the reader notes what it
-has learned about each value: mostly its type, and for a unit or a format the value itself. Those facts are guards. An
-execution whose values break a guard needs a reading of its own.
+A statement is read once, and then runs with other values. So its parameters become slots, and the reader notes what
+it has learned about each value: mostly its type, and for a unit or a format the value itself. Those facts are guards.
+An execution whose values break a guard needs a reading of its own.
 """
 
 from __future__ import annotations
@@ -173,9 +173,8 @@ def inlined(sql: Sql, *, with_floats: bool = False) -> Sql:
     """Write constants into the SQL, where an index can match them. SQLite may round the text of a float, though."""
     values = bound(sql[1])
     stays = [type(each) is Slot or (isinstance(each, float) and not with_floats) for each in values]
-    texts = [
-        "%s" if is_kept else literal(each).replace("%", "%%") for each, is_kept in zip(values, stays, strict=True)
-    ]
+    pairs = zip(values, stays, strict=True)
+    texts = ["%s" if is_kept else literal(each).replace("%", "%%") for each, is_kept in pairs]
     return sql[0].replace("%%", "%%%%") % tuple(texts), list(compress(values, stays))
 
 

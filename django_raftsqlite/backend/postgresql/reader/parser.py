@@ -1,7 +1,7 @@
 """PostgreSQL's own parser, libpg_query, through the binding pgparse.
 
-A tree is libpg_query's JSON. A node is a dictionary such as ``{"ColumnRef": {...}}``, and a part that is false, zero or
-empty is left out. PostgreSQL's `src/include/nodes/parsenodes.h` describes the nodes.
+A tree is libpg_query's JSON. A node is a dictionary such as ``{"ColumnRef": {...}}``, and a part that is false, zero
+or empty is left out. PostgreSQL's `src/include/nodes/parsenodes.h` describes the nodes.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ MAX_CHARACTERS: Final = 4_000_000
 MAX_NESTING: Final = 100
 """The most levels of parentheses, brackets and CASE. Each level takes several frames of Python's stack."""
 MAX_CHAIN: Final = 420
-"""The most operators, joins and unions on top of each other. Each is two levels of JSON, of which Python reads 1,000."""
+"""The most operators, joins and unions on top of each other. Each is two of the 1,000 levels that `json` reads."""
 
 _PLACEHOLDER: Final = re.compile(r"%(?:\((?P<name>[^)]+)\))?(?P<style>.?)", re.DOTALL)
 _STRUCTURE: Final = re.compile(

@@ -12,7 +12,7 @@ from ...functions import text as text_functions
 from .comparisons import no_operator
 from .conversions import resolved
 from .datatypes import BOOLEAN, TEXT
-from .nodes import Written, kind, left_side, negated
+from .nodes import Written, kind, left_side, negated, retyped
 from .parameters import value_of
 
 OPERATORS: Final = frozenset(("~~", "!~~", "~~*", "!~~*", "~", "!~", "~*", "!~*"))
@@ -23,9 +23,7 @@ def match(symbol: str, text: Any, pattern: Any) -> Any:
     """Return the condition for one of the :data:`OPERATORS`."""
     if not {kind(text), kind(pattern)} <= {"text", "unknown", "other"}:
         raise no_operator(symbol, text, pattern)
-    text, pattern = (
-        resolved(each) if kind(each) != "other" else Written("{0}", TEXT, each) for each in (text, pattern)
-    )
+    text, pattern = (retyped(each, TEXT) if kind(each) == "other" else resolved(each) for each in (text, pattern))
     ignores_case = symbol.endswith("*")
     if "~~" in symbol:
         found = _like(text, pattern, ignores_case=ignores_case)

@@ -37,7 +37,7 @@ def name_at(place: int) -> str:
 
 
 class Shape(NamedTuple):
-    """A column of :class:`Rows`. It ``is_exact`` if it has a decimal's exact form, and ``is_computed`` unless stored."""
+    """A column of :class:`Rows`. It ``is_exact`` with a decimal's exact form, and ``is_computed`` unless stored."""
 
     name: str
     field: Any
@@ -55,9 +55,8 @@ class Rows(NamedTuple):
 
 def relation_of(shapes: Sequence[Shape], name: str | None, alias: str) -> Relation:
     """Return the relation through which an outer query reads the columns of some rows."""
-    return Relation(
-        name, alias, [Column(each.name, _node_of(each, alias, place)) for place, each in enumerate(shapes)]
-    )
+    columns = [Column(each.name, _node_of(each, alias, place)) for place, each in enumerate(shapes)]
+    return Relation(name, alias, columns)
 
 
 def _node_of(shape: Shape, alias: str, place: int) -> Any:
@@ -109,7 +108,7 @@ def result_sql(node: Any, compiler: Any) -> Sql:
 
 
 def condition_sql(condition: Any, compiler: Any) -> Sql:
-    """Return the SQL of WHERE or HAVING. The conditions keep their order, unless one can raise for ordinary values."""
+    """Return the SQL of WHERE or HAVING. Conditions keep their order, unless one can raise for ordinary values."""
     where = all_of([condition])
     return value_sql(guarded(where, compiler) if risk_of(where).partial else condition, compiler)
 
@@ -205,12 +204,11 @@ class Select:
     def result(self) -> Sql:
         """Return the SELECT as a statement, whose columns have the names and the forms that ``results`` expects."""
         compiler = self.reading.compiler
+        nodes = self.nodes
         if self.is_distinct:
-            columns = [
-                passed_on(each, compiler, is_exact=is_exact_form(each), is_compared=True) for each in self.nodes
-            ]
+            columns = [passed_on(each, compiler, is_exact=is_exact_form(each), is_compared=True) for each in nodes]
         else:
-            columns = [result_sql(each, compiler) for each in self.nodes]
+            columns = [result_sql(each, compiler) for each in nodes]
         return self.sql(aliased(columns, [each.name for each in self.columns]))
 
     def values(self, nodes: Sequence[Any]) -> Sql:
@@ -241,7 +239,7 @@ class Select:
 
 
 def _must_be_computed_once(node: Any) -> bool:
-    """Return whether a column is random, or is computed from a computed one. SQLite's copies of those would multiply."""
+    """Return whether a column is random, or computed from a computed one. SQLite's copies of that would multiply."""
     inner = list(walk(node))
     is_computed_twice = len(inner) > 1 and any(getattr(each, "is_derived", False) for each in inner)
     return is_computed_twice or is_volatile(node)

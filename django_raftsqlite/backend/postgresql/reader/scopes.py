@@ -35,17 +35,22 @@ class Column(NamedTuple):
     node: Any
 
 
-def plain_column(alias: str | None, column: Any) -> Col:
+def plain_column(alias: Any, column: Any) -> Col:
     node = Col(alias, column, types.column_field(column))
     vars(node)["identity"] = Col, alias, column.column  # Django would tell columns apart by their models
     return node
 
 
+def _needs_escapes(name: str) -> bool:
+    """Return whether Django would quote a name wrongly."""
+    return "%" in name or '"' in name.strip('"')
+
+
 def column_of(alias: str | None, column: Any) -> Any:
     """Return the node for a field's column. Without an alias, it is a part of the table's own definition."""
-    if '"' in column.column or "%" in column.column:
+    if _needs_escapes(column.column):
         column = named(column, sql_name(column.column), null=column.null)
-    node = plain_column(alias, column)
+    node = plain_column(sql_name(alias) if alias and _needs_escapes(alias) else alias, column)
     if getattr(column, "is_of_schema", False):
         # SQL for SQLite may have stored these in any spelling, and the column's affinity may have made a number.
         kind = datatypes.kind_of_field(column)
@@ -112,6 +117,11 @@ class OpenRelation(Relation):
         raise OnlyForSqlite
 
 
+def visible_columns(relations: Sequence[Relation]) -> list[Column]:
+    """Return the columns that a star stands for."""
+    return [column for each in relations if each.is_visible for column in each.columns()]
+
+
 def untyped_column(*names: str) -> Any:
     """Return a column that SQLite must find. In double quotes, SQLite would take an unknown name for a string."""
     quoted_names = ("`" + each.replace("`", "``").replace("%", "%%") + "`" for each in names)
@@ -141,7 +151,7 @@ class Reading:
     locks_rows: bool = False
 
     def new_alias(self, wanted: str) -> str:
-        """Return an alias that no other relation of the statement has. Then SQLite's rules for names cannot matter."""
+        """Return an alias that no other relation of the statement has, so that SQLite's rules do not matter."""
         base = wanted if re.fullmatch(r"\w+", wanted) else "t"
         alias = base if folded(base) not in self.aliases else f"{base}_{len(self.aliases)}"
         while folded(alias) in self.aliases:
@@ -165,7 +175,7 @@ class Scope:
     """The relations, the CTEs and the named windows of one SELECT or write.
 
     - ``named_values`` gives the ORM's annotation of some name, or None.
-    - ``set_calls`` has the outline of each call that has moved from the SELECT list to FROM, with the column that it stands for.
+    - ``set_calls`` has each call that has moved from the SELECT list to FROM: its outline, and its column there.
     """
 
     reading: Reading

@@ -23,14 +23,16 @@ from .labels import label_of
 from .nodes import Row, Written, is_exact_form, is_volatile, kind, value_sql
 from .parser import Tree, name_of, nodes_of, outline, words
 from .rows import NOTHING, Rows, Select, Shape, aliased, name_at, passed_on
-from .scopes import Column, Scope, sql_name
+from .scopes import Column, Scope, sql_name, visible_columns
 from .sources import Cte, called, read_sources
 from .tables import key_of
 from .values import Unfit, speller
 
 CLAUSES: Final = frozenset(
-    "withClause distinctClause targetList fromClause whereClause groupClause havingClause windowClause valuesLists "
-    "sortClause limitOffset limitCount lockingClause larg".split()
+    (
+        *("withClause", "distinctClause", "targetList", "fromClause", "whereClause", "groupClause", "havingClause"),
+        *("windowClause", "valuesLists", "sortClause", "limitOffset", "limitCount", "lockingClause", "larg"),
+    )
 )
 _PARTS: Final = CLAUSES | {"limitOption", "op", "all", "rarg"}
 _ENDING: Final = ("withClause", "sortClause", "limitOffset", "limitCount", "lockingClause")
@@ -76,7 +78,7 @@ def _all_columns(names: list[str], scope: Scope) -> list[Column]:
         return list(map(Column, row.names, row.operands))
     if not scope.relations:
         raise invalid("SELECT * with no tables specified is not valid")
-    return [column for each in scope.relations if each.is_visible for column in each.columns()]
+    return visible_columns(scope.relations)
 
 
 def _simple(tree: Tree, scope: Scope) -> tuple[Select, list[Tree | None]]:
@@ -124,13 +126,12 @@ def _with_set_function(tree: Tree, source: Sql | None, scope: Scope) -> tuple[li
     name = name_of(calls[0]["funcname"])
     others = (each for kind, each in nodes_of(targets, skipping="SubLink") if kind == "FuncCall")
     is_grouped_by_it = "groupClause" in tree and _groups_by(calls[0], tree)
-    counts_rows = (
-        any("over" in each or name_of(each["funcname"]) in AGGREGATES for each in others) or "groupClause" in tree
-    )
+    has_aggregate = any("over" in each or name_of(each["funcname"]) in AGGREGATES for each in others)
+    counts_rows = has_aggregate or "groupClause" in tree
     if len(calls) > 1 or (counts_rows and not is_grouped_by_it) or (name == "generate_series" and source):
         raise unsupported(f"{name}() at this place of a SELECT list, unlike in FROM,")
-    sql, (value, *others_columns) = called(calls[0], scope)
-    if len(others_columns) > 1:
+    sql, (value, *other_columns) = called(calls[0], scope)
+    if len(other_columns) > 1:
         raise unsupported(f"{name}() in a SELECT list, unlike in FROM,")
     scope.set_calls.append((outline(calls[0]), value.node))
     return targets, sql if source is None else joined(", ", [source, sql])
@@ -252,9 +253,8 @@ def _first_of_each_group(select: Select, keys: list[int], order: list[tuple[int,
     if leading is not None and not {*keys} <= {*places[:leading]}:
         raise invalid("SELECT DISTINCT ON expressions must match initial ORDER BY expressions")
     nodes = select.nodes
-    over = Over(
-        [nodes[each] for each in keys], [sort_term(nodes[place], by) for place, by in order if place not in keys]
-    )
+    within_group = [sort_term(nodes[place], by) for place, by in order if place not in keys]
+    over = Over([nodes[each] for each in keys], within_group)
     number = Group(over=over).in_window(functions.RowNumber(output_field=BIGINT))
     numbered = Select.of(select.changed(columns=[*select.columns, Column("", number)]).rows(), select.reading)
     return numbered.changed(where=Written("({0} = 1)", BOOLEAN, numbered.nodes[-1]))
@@ -330,24 +330,20 @@ def _locking(select: Select, clauses: list[Tree], scope: Scope) -> Select:
 
 
 def _shapes(names: Sequence[str], columns: Sequence[Sequence[Any]], context: str) -> list[Shape]:
-    """Return the shapes that several parts have in common. ``columns`` has, for each column, the node of each part."""
+    """Return the shapes that several parts have in common. ``columns`` has each column's node in each part."""
     shapes = []
     for name, nodes in zip(names, columns, strict=True):
         both, field = unified(nodes, context)
-        is_exact = kind_of_field(field) == "numeric" and (
-            field.decimal_places is None or any(map(is_exact_form, both))
-        )
+        is_decimal = kind_of_field(field) == "numeric"
+        is_exact = is_decimal and (field.decimal_places is None or any(map(is_exact_form, both)))
         shapes.append(Shape(name, field, is_exact, is_computed=True))
     return shapes
 
 
-def _in_shapes(
-    nodes: Sequence[Any], shapes: Sequence[Shape], scope: Scope, *, is_compared: bool = False
-) -> list[Sql]:
+def _in_shapes(nodes: list[Any], shapes: Sequence[Shape], scope: Scope, *, is_compared: bool = False) -> list[Sql]:
+    compiler = scope.reading.compiler
     return [
-        passed_on(
-            converted(node, shape.field), scope.reading.compiler, is_exact=shape.is_exact, is_compared=is_compared
-        )
+        passed_on(converted(node, shape.field), compiler, is_exact=shape.is_exact, is_compared=is_compared)
         for node, shape in zip(nodes, shapes, strict=True)
     ]
 
@@ -368,7 +364,7 @@ def _keyword(tree: Tree) -> str:
     keyword = str(tree["op"].removeprefix("SETOP_"))
     if tree.get("all") and keyword != "UNION":
         raise unsupported(f"{keyword} ALL")
-    return keyword + " ALL" * tree.get("all", False)
+    return "UNION ALL" if tree.get("all") else keyword
 
 
 def _part(select: Select, shapes: Sequence[Shape], scope: Scope, *, is_compared: bool) -> Sql:
@@ -395,9 +391,8 @@ def _combined(tree: Tree, scope: Scope) -> Rows:
     shapes = _shapes([each.name for each in parts[0].columns], columns, keywords[0].removesuffix(" ALL"))
     is_compared = set(keywords) != {"UNION ALL"}
     written = [_part(each, shapes, scope, is_compared=is_compared) for each in parts]
-    sql = joined(
-        "", [written[0], *(fill(f" {word} {{0}}", each) for word, each in zip(keywords, written[1:], strict=True))]
-    )
+    further = (fill(f" {word} {{0}}", each) for word, each in zip(keywords, written[1:], strict=True))
+    sql = joined("", [written[0], *further])
     # The offset keeps SQLite from drawing a random column again for each use.
     return Rows(fill("{0} LIMIT -1 OFFSET 0", sql) if any(each.is_volatile for each in parts) else sql, shapes)
 
@@ -416,10 +411,8 @@ def read_ctes(clause: Tree | None, scope: Scope) -> Sql:
         # A name of our own cannot hide a table, and is no other CTE's.
         cte = Cte((sql_name(scope.reading.new_alias(f"with_{tree['ctename']}")), []), ())
         query = tree["ctequery"]["SelectStmt"]
-        refers_to_itself = any(
-            kind == "RangeVar" and each["relname"] == tree["ctename"] for kind, each in nodes_of([query])
-        )
-        is_recursive = clause.get("recursive") and refers_to_itself
+        tables = (each["relname"] for kind, each in nodes_of([query]) if kind == "RangeVar")
+        is_recursive = tree["ctename"] in tables and _means_itself(tree["ctename"], clause, scope)
         rows = _recursive(tree, cte, scope) if is_recursive else read_select(query, scope).rows()
         cte.shapes = _with_names(rows.shapes, tree)
         scope.ctes[tree["ctename"]] = cte
@@ -429,36 +422,40 @@ def read_ctes(clause: Tree | None, scope: Scope) -> Sql:
     return fill(f"WITH {'RECURSIVE ' * clause.get('recursive', False)}{{0}} ", joined(", ", parts))
 
 
+def _means_itself(name: str, clause: Tree, scope: Scope) -> bool:
+    """Return whether a CTE's query means that CTE by its name. Only SQLite allows that without RECURSIVE."""
+    if clause.get("recursive"):
+        return True
+    if not any(name in each.ctes for each in scope.outwards()) and scope.reading.catalog.table(name) is None:
+        raise OnlyForSqlite
+    return False
+
+
 def _with_names(shapes: Sequence[Shape], tree: Tree) -> list[Shape]:
     names = words(tree.get("aliascolnames", []))
     if len(names) > len(shapes):
-        raise invalid(
-            f'WITH query "{tree["ctename"]}" has {len(shapes)} columns available but {len(names)} columns specified'
-        )
+        raise invalid(f'WITH query "{tree["ctename"]}" has {len(shapes)} columns but {len(names)} are specified')
     return [*(each._replace(name=name) for name, each in zip(names, shapes, strict=False)), *shapes[len(names) :]]
 
 
 def _recursive(tree: Tree, cte: Cte, scope: Scope) -> Rows:
     query = tree["ctequery"]["SelectStmt"]
+    name = tree["ctename"]
     if query["op"] != "SETOP_UNION":
-        raise invalid(
-            f'recursive query "{tree["ctename"]}" does not have the form non-recursive-term UNION [ALL] recursive-term'
-        )
+        raise invalid(f'recursive query "{name}" does not have the form first-term UNION [ALL] recursive-term')
+    if "sortClause" in query or "limitCount" in query:
+        raise OnlyForSqlite  # its way to steer and to end a recursion
     if any(each in query for each in _ENDING):
-        raise unsupported("WITH, ORDER BY, LIMIT or FOR UPDATE in a recursive query")
+        raise unsupported("WITH, OFFSET or FOR UPDATE in a recursive query")
     first = read_select(query["larg"], scope).for_new_values()
-    shapes = [
-        _for_recursion(each)
-        for each in _shapes([each.name for each in first.columns], [[each] for each in first.nodes], "UNION")
-    ]
+    first_shapes = _shapes([each.name for each in first.columns], [[each] for each in first.nodes], "UNION")
+    shapes = list(map(_for_recursion, first_shapes))
     cte.shapes = _with_names(shapes, tree)
-    scope.ctes[tree["ctename"]] = cte
+    scope.ctes[name] = cte
     step = read_select(query["rarg"], scope)
     for shape, column in zip(shapes, step.columns, strict=False):
         if not converts(kind(column.node), kind_of_field(shape.field)):
-            raise invalid(
-                f'recursive query "{tree["ctename"]}" has another type for the column "{shape.name}" in its two terms'
-            )
+            raise invalid(f'recursive query "{name}" has another type for the column "{shape.name}" in its two terms')
     parts = (_part(each, shapes, scope, is_compared=not query.get("all")) for each in (first, step))
     return Rows(fill(f"{{0}} {_keyword(query)} {{1}}", *parts), shapes)
 

@@ -63,7 +63,10 @@ def _keys(reading: Reading, document: Any) -> Source:
 
 
 def lateral(select: Select) -> Source:
-    """Return a LATERAL subquery. In SQLite's FROM, only a function sees the items before it. So the rows travel as JSON."""
+    """Return a LATERAL subquery.
+
+    In SQLite's FROM, only a function sees the items before it. So the rows travel as JSON, through `json_each()`.
+    """
     reading = select.reading
     rows = select.rows()
     alias = sql_name(reading.new_alias("lateral"))
@@ -72,9 +75,8 @@ def lateral(select: Select) -> Source:
     source = fill("json_each((SELECT json_group_array({0}) FROM ({1}))) AS {2}", packed, rows.sql, (alias, []))
     columns = []
     for place, (shape, (_, unpack)) in enumerate(zip(rows.shapes, ways, strict=True)):
-        columns.append(
-            Column(shape.name, computed_column(shape, (unpack.format(f"({alias}.value ->> {place})"), [])))
-        )
+        value = unpack.format(f"({alias}.value ->> {place})")
+        columns.append(Column(shape.name, computed_column(shape, (value, []))))
     return source, Relation(None, None, columns)
 
 
@@ -101,9 +103,8 @@ def _series(reading: Reading, start: Any, stop: Any, step: Any = None) -> Source
     if kind(step) == "unknown":
         step = converted(step, field if kind(start) == "integer" else DURATION)
     alias = reading.new_alias("series")
-    relation = relation_of(
-        [Shape("generate_series", field, is_computed=True), Shape("ordinality", BIGINT)], None, alias
-    )
+    shapes = [Shape("generate_series", field, is_computed=True), Shape("ordinality", BIGINT)]
+    relation = relation_of(shapes, None, alias)
     following = operators.operate("+", relation.columns()[0].node, step)
     if kind(following) != kind(start):
         raise invalid("function generate_series() does not exist for these types")
@@ -119,15 +120,13 @@ def _series(reading: Reading, start: Any, stop: Any, step: Any = None) -> Source
 def _rises(step: Any) -> bool:
     parts = step.operands if kind(step) == "months" else [step]
     sizes = [value_of(each, "a step of generate_series()") or 0 for each in parts]
-    signs = (
-        {size > type(size)() for size in sizes if size}
-        if all(isinstance(each, int | timedelta) for each in sizes)
-        else {0, 1}
-    )
+    if not all(isinstance(each, int | timedelta) for each in sizes):
+        raise unsupported("this step of generate_series()")
+    signs = {size > type(size)() for size in sizes if size}
     if not signs:
         raise DataError("step size cannot equal zero")
     if len(signs) > 1:
-        raise unsupported("this step of generate_series()")
+        raise unsupported("a step of generate_series() whose months and days differ in sign")
     return bool(signs.pop())
 
 
@@ -136,9 +135,8 @@ FUNCTIONS: Final[dict[str, Signatures]] = {
     "generate_series": dict.fromkeys(("any any", "any any any"), _series),
     "jsonb_array_elements": {"json": partial(_members, "array", JSONB)},
     "json_array_elements": {"json": partial(_members, "array", JSON)},
-    **dict.fromkeys(
-        ("jsonb_array_elements_text", "json_array_elements_text"), {"json": partial(_members, "array", TEXT)}
-    ),
+    "jsonb_array_elements_text": {"json": partial(_members, "array", TEXT)},
+    "json_array_elements_text": {"json": partial(_members, "array", TEXT)},
     "jsonb_each": {"json": partial(_members, "object", JSONB)},
     "jsonb_each_text": {"json": partial(_members, "object", TEXT)},
     "jsonb_object_keys": {"json": _keys},

@@ -56,9 +56,8 @@ def _fits(node: Any, wanted: str) -> bool:
 
 
 def _argument(node: Any, wanted: str) -> Any:
-    return (
-        operand(node) if wanted == "any" or kind(node) in _KEPT.get(wanted, ()) else converted(node, _FIELDS[wanted])
-    )
+    keeps_type = wanted == "any" or kind(node) in _KEPT.get(wanted, ())
+    return operand(node) if keeps_type else converted(node, _FIELDS[wanted])
 
 
 def choose(name: str, signatures: Signatures, nodes: Sequence[Any]) -> tuple[Callable[..., Any], list[Any]]:

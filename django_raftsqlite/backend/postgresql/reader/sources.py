@@ -17,7 +17,7 @@ from .expressions import read_all, read_condition
 from .nodes import all_of, value_sql
 from .parser import Tree, name_of, split, words
 from .rows import Rows, Shape, relation_of
-from .scopes import Column, OpenRelation, Relation, Scope, TableRelation, sql_name
+from .scopes import Column, OpenRelation, Relation, Scope, TableRelation, sql_name, visible_columns
 from .signatures import choose
 from .tables import Table, key_of
 
@@ -43,10 +43,10 @@ class Source(NamedTuple):
 
 def read_sources(trees: list[Tree], scope: Scope) -> Sql | None:
     """Add the items of a FROM clause to a scope, and return their SQL."""
-    parts = []
+    parts: list[Sql] = []
     for tree in trees:
         source = _source(tree, scope, scope.relations)
-        # To SQLite, a comma is a join like the others, so a later outer join would take all earlier items for its left side.
+        # To SQLite, a comma is a join like the others. A later outer join would take all earlier items for one side.
         is_apart = parts and source.joins & {"JOIN_RIGHT", "JOIN_FULL"}
         parts.append(fill("({0})", source.sql) if is_apart else source.sql)
         scope.relations += source.relations
@@ -76,11 +76,14 @@ def _renamed(relation: Relation, alias: Tree | None) -> Relation:
         return relation
     columns = relation.columns()
     if len(names) > len(columns):
-        raise invalid(
-            f'table "{relation.name}" has {len(columns)} columns available but {len(names)} columns specified'
-        )
+        raise invalid(f'table "{relation.name}" has {len(columns)} columns but {len(names)} are specified')
     renamed = [Column(name, each.node) for name, each in zip(names, columns, strict=False)]
     return Relation(relation.name, relation.alias, [*renamed, *columns[len(names) :]])
+
+
+def name_in_text(parts: Tree) -> str:
+    """Return what the text calls the table of a RangeVar."""
+    return str(parts.get("alias", {}).get("aliasname", parts["relname"]))
 
 
 def table_named(parts: Tree, scope: Scope) -> Table | None:
@@ -99,7 +102,7 @@ def table_named(parts: Tree, scope: Scope) -> Table | None:
 
 def _table(parts: Tree, scope: Scope, _before: list[Relation]) -> Source:
     given = parts["relname"]
-    name = parts.get("alias", {}).get("aliasname", given)
+    name = name_in_text(parts)
     alias = scope.reading.new_alias(name)
     ctes = (each.ctes[given] for each in scope.outwards() if given in each.ctes and "schemaname" not in parts)
     relation: Relation
@@ -130,7 +133,7 @@ def _subquery(parts: Tree, scope: Scope, before: list[Relation]) -> Source:
 
 
 def called(call: Tree, scope: Scope) -> tuple[Sql, Sequence[Column]]:
-    """Return the item of FROM for the call of a function that gives rows, and its columns. The last numbers the rows."""
+    """Return the item of FROM for a function that gives rows, and its columns. The last one numbers the rows."""
     name = name_of(call["funcname"])
     if name not in set_functions.FUNCTIONS:
         raise unsupported(f"the function {name}() in FROM")
@@ -188,9 +191,7 @@ def _joined(left: Source, right: Source, parts: Tree, scope: Scope) -> Source:
 
 def _merged(left: Source, right: Source, parts: Tree) -> tuple[Relation, Any]:
     """Return the columns of a join with USING or NATURAL, in which each shared one occurs once, and its condition."""
-    sides = [
-        [column for each in side.relations if each.is_visible for column in each.columns()] for side in (left, right)
-    ]
+    sides = [visible_columns(side.relations) for side in (left, right)]
     names = words(parts.get("usingClause", []))
     if parts.get("isNatural"):
         others = {key_of(each.name) for each in sides[1]}
@@ -201,11 +202,8 @@ def _merged(left: Source, right: Source, parts: Tree) -> tuple[Relation, Any]:
         pair = [_only(name, side) for side in sides]
         conditions.append(comparisons.compare("=", *pair))
         both, _ = unified(pair, "JOIN/USING")
-        is_full = parts["jointype"] == "JOIN_FULL"
-        node = (
-            functions.chosen(django_functions.Coalesce, both) if is_full else both[parts["jointype"] == "JOIN_RIGHT"]
-        )
-        shared.append(Column(name, node))
+        kept = {"JOIN_FULL": both, "JOIN_RIGHT": both[1:]}.get(parts["jointype"], both[:1])
+        shared.append(Column(name, functions.chosen(django_functions.Coalesce, kept)))
     keys = set(map(key_of, names))
     rest = [each for side in sides for each in side if key_of(each.name) not in keys]
     return Relation(None, None, [*shared, *rest]), all_of(conditions) if conditions else None

@@ -28,7 +28,10 @@ SIGNATURES: Final[dict[str, Signatures]] = {
 """All listed functions, except for `make_interval()`, whose arguments have names."""
 
 _VERBS: Final = frozenset(
-    "ANALYZE ATTACH BEGIN COMMIT DETACH DROP END PRAGMA REINDEX RELEASE REPLACE ROLLBACK SAVEPOINT VACUUM".split()
+    (
+        *("BEGIN", "COMMIT", "END", "RELEASE", "ROLLBACK", "SAVEPOINT"),
+        *("ANALYZE", "ATTACH", "DETACH", "DROP", "PRAGMA", "REINDEX", "REPLACE", "VACUUM"),
+    )
 )
 """SQLite's statements that have no expression to read."""
 _CATALOGS: Final = frozenset(("sqlite_master", "sqlite_schema", "sqlite_sequence"))
@@ -40,11 +43,13 @@ _NAMESAKES: Final = frozenset(("json_each", "json_object", "jsonb", "jsonb_objec
 """SQLite's functions beside which PostgreSQL has others of the same name that the reader does not list."""
 _JSON_SYNTAX: Final = frozenset(("JsonParseExpr", "JsonArrayConstructor", "JsonObjectConstructor"))
 """The nodes for which PostgreSQL 17 takes SQLite's `json()`, `json_array()` and `json_object()`."""
+_WITH_MORE_ARGUMENTS: Final = frozenset(("date", "min", "max", "percentile_cont", "percentile_disc"))
+"""The functions that take another number of arguments in SQLite, as in `max(a, b)` and `date(x, '+1 day')`."""
 _WITH_PATHS: Final = frozenset(("->", "->>", "jsonb_set", "jsonb_insert", "json_array_length"))
 
 
 class Registered(NamedTuple):
-    """The names of the functions that each connection of an alias has, and of those among them that are a project's."""
+    """The names of all functions that a connection of an alias has, and of those that are a project's."""
 
     all: frozenset[str]
     projects: frozenset[str]
@@ -58,8 +63,12 @@ def _registered_by(registrars: tuple[Any, ...]) -> Registered:
         return Registered(frozenset(name for (name,) in rows), projects)
 
 
+def registrars_of(connection: Any) -> tuple[Any, ...]:
+    return tuple(connection.get_connection_params()["configuration"].node.registrars)
+
+
 def registered(connection: Any) -> Registered:
-    return _registered_by(tuple(connection.get_connection_params()["configuration"].node.registrars))
+    return _registered_by(registrars_of(connection))
 
 
 def is_projects(connection: Any, name: str) -> bool:
@@ -85,7 +94,7 @@ def no_function(name: str) -> Exception:
 
 
 def says_so(sql: str) -> bool:
-    """Return whether a statement is SQLite's by its comment, by its verb or by a catalog, so that it needs no parser."""
+    """Return whether a statement is SQLite's by its comment, its verb or a catalog. It then needs no parser."""
     if first_word(sql) in {"", *_VERBS} or is_marked(sql):
         return True
     return "sqlite_" in sql and not _CATALOGS.isdisjoint(names(sql))
@@ -114,23 +123,31 @@ def _is_sqlites(kind: str, parts: Tree) -> bool:
         case "TypeCast":
             return name_of(parts["typeName"]["names"]) in _TYPES
         case "A_Expr":
-            symbol = name_of(parts["name"])
-            is_placeholder = symbol == "?" and "lexpr" not in parts
-            return symbol == "==" or is_placeholder or (symbol in _WITH_PATHS and _is_path(parts["rexpr"]))
+            return _is_sqlites_operator(name_of(parts["name"]), parts.get("lexpr"), parts["rexpr"])
     return kind in _JSON_SYNTAX
 
 
+def _is_sqlites_operator(symbol: str, left: Tree | None, right: Tree) -> bool:
+    if left is None:
+        return symbol == "?"  # its placeholder, before a number
+    if symbol in {"%", "&"}:  # which PostgreSQL lacks for its own random(), a float
+        return _is_random(left)
+    return symbol == "==" or (symbol in _WITH_PATHS and _is_path(right))
+
+
+def _is_random(tree: Tree) -> bool:
+    """Return whether a tree is `random()` or `abs(random())`."""
+    call = tree.get("FuncCall", {"funcname": []})
+    name = name_of(call["funcname"])
+    return name == "random" or (name == "abs" and any(map(_is_random, call.get("args", []))))
+
+
 def _is_sqlites_call(name: str, arguments: list[Tree], connection: Any) -> bool:
-    if (
-        name in _NAMESAKES
-        or name.startswith("pragma_")
-        or (name in _WITH_PATHS and any(map(_is_path, arguments[1:2])))
-    ):
+    has_path = name in _WITH_PATHS and any(map(_is_path, arguments[1:2]))
+    if has_path or name in _NAMESAKES or name.startswith("pragma_"):
         return True
-    if name in SIGNATURES:  # such as max(a, b) and date(x, '+1 day')
-        return name in {"date", "min", "max", "percentile_cont", "percentile_disc"} and not takes(
-            SIGNATURES[name], len(arguments)
-        )
+    if name in SIGNATURES or name in functions.OF_DJANGO:
+        return name in _WITH_MORE_ARGUMENTS and not takes(SIGNATURES[name], len(arguments))
     return name not in postgresqls_functions() and name in registered(connection).all
 
 

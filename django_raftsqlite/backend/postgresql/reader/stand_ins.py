@@ -107,9 +107,8 @@ class Recorder(_StandIn):
             cast_char_field_without_max_length="varchar",
             cast_data_types={},
         )
-        features = _StandIn(
-            real.features, has_native_uuid_field=True, has_native_duration_field=True, is_postgresql_16=False
-        )
+        native = {"has_native_uuid_field": True, "has_native_duration_field": True}
+        features = _StandIn(real.features, is_postgresql_16=False, **native)
         connection = _StandIn(
             real,
             vendor=vendor,
@@ -136,6 +135,7 @@ class Recorder(_StandIn):
         if is_syntax or type(node) in {models.Value, models.Subquery} or self._is_inlined(node):
             sql, params = self.write(node)
             return sql, Parameters(params)
+        name: tuple[Any, ...]
         if type(node) is expressions.Col and not {*'"%'} & {*f"{node.alias}{node.target.column}"}:
             name = (node.target.column,) if node.alias is None else (node.alias, node.target.column)
         else:

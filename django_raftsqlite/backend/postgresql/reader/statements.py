@@ -27,7 +27,7 @@ from .parser import Tree, split
 from .results import Described
 from .scopes import Column, Reading, Scope
 from .selects import read_select
-from .tables import Catalog, Definition, current_definition, installed, local_definition
+from .tables import Catalog, Define, Definition, current_definition, installed, local_definition
 from .texts import Parsed, Store, parse_with, tuples_among, values_of
 from .values import Unfit, as_sqlites
 from .writes import Statement, read_delete, read_insert, read_update
@@ -64,18 +64,17 @@ class _Plan(NamedTuple):
     functions: Mapping[str, bool] = {}
 
     def is_current(self, connection: Any) -> bool:
-        return all(sqlites.is_projects(connection, name) == was for name, was in self.functions.items()) and all(
-            local_definition(connection, table) == was for table, was in self.definitions.items()
-        )
+        if any(sqlites.is_projects(connection, name) != was for name, was in self.functions.items()):
+            return False
+        return all(local_definition(connection, table) == was for table, was in self.definitions.items())
 
     def bound(self, sql: str, params: Any, connection: Any) -> Prepared:
         """Return the statement for an execution. Raise Unfit."""
         if self.prepared is None:
             return as_it_is(sql, params, connection)
         with naming(sql):
-            return self.prepared._replace(
-                params=bind(self.prepared.params, self.guards, values_of(params, self.keys), connection)
-            )
+            values = values_of(params, self.keys)
+            return self.prepared._replace(params=bind(self.prepared.params, self.guards, values, connection))
 
 
 _plans: Final[Store[tuple[_Plan, ...]]] = Store(8_000_000)
@@ -85,43 +84,42 @@ def as_it_is(sql: str, params: Any, connection: Any) -> Prepared:
     """Return SQLite's SQL. Only its parameters get the ORM's spelling. The driver reports those of a wrong kind."""
     if isinstance(params, Mapping):
         return Prepared(sql, {name: as_sqlites(value, connection) for name, value in params.items()})
-    return Prepared(
-        sql, [as_sqlites(each, connection) for each in params] if isinstance(params, list | tuple) else params
-    )
+    if isinstance(params, list | tuple):
+        return Prepared(sql, [as_sqlites(each, connection) for each in params])
+    return Prepared(sql, params)
 
 
-def prepare(sql: str, params: Any, connection: Any) -> Prepared:
-    """Return a site's statement as SQLite must run it."""
+def prepare(sql: str, params: Any, connection: Any, define: Define | None = None) -> Prepared:
+    """Return a site's statement as SQLite must run it. ``define`` stands for another schema than the present one."""
     if hasattr(params, "__getitem__") and not isinstance(params, list | tuple | Mapping):
         params = list(params)
     if not isinstance(sql, str) or not isinstance(params, list | tuple | Mapping | None):
         return Prepared(sql, params)  # the driver reports that
     options = connection.collation, connection.timezone_name, settings.USE_TZ, rounds(connection)
     key = sql, params is None, bool(params), tuples_among(params), options, installed()
-    is_migrating = skipping.is_migrating(connection)  # whose tables differ from today's models
-    plans = () if is_migrating else _plans.get(key) or ()
+    has_todays_tables = define is None and not skipping.is_migrating(connection)
+    plans = (has_todays_tables and _plans.get(key)) or ()
     for plan in plans:
         with suppress(Unfit):
             if plan.is_current(connection):
                 return plan.bound(sql, params, connection)
     if sqlites.says_so(sql):
-        plan, is_kept = _Plan(None), True
+        plan = _Plan(None)
+        is_kept = True
     elif first_word(sql) == "EXPLAIN":
         return _explained(sql, params, connection)
     else:
         with naming(sql):
-            plan, is_kept = _planned(sql, params, connection)
-    if is_kept and not is_migrating:
+            plan, is_kept = _planned(sql, params, Catalog(connection, define or local_definition))
+    if is_kept and has_todays_tables:
         _plans.put(key, (plan, *plans)[:_MOST_PLANS], len(sql) + len(plan.prepared.sql if plan.prepared else ""))
     return plan.bound(sql, params, connection)
 
 
 def _explained(sql: str, params: Any, connection: Any) -> Prepared:
-    """Return SQLite's EXPLAIN of a statement. Profilers also ask for that of the ORM's SQL, which need not be readable."""
-    tokens = located_tokens(sql)
-    start = next(
-        (start for start, token in tokens if token.text.upper() not in {"EXPLAIN", "QUERY", "PLAN"}), len(sql)
-    )
+    """Return SQLite's EXPLAIN of a statement. Profilers also ask for that of the ORM's SQL, which is SQLite's."""
+    later = (start for start, token in located_tokens(sql) if token.text.upper() not in {"EXPLAIN", "QUERY", "PLAN"})
+    start = next(later, len(sql))
     try:
         prepared = prepare(sql[start:], params, connection)
     except (NotSupportedError, ProgrammingError):
@@ -129,24 +127,23 @@ def _explained(sql: str, params: Any, connection: Any) -> Prepared:
     return Prepared(sql[:start] + prepared.sql, prepared.params)
 
 
-def _planned(sql: str, params: Any, connection: Any) -> tuple[_Plan, bool]:
+def _planned(sql: str, params: Any, catalog: Catalog) -> tuple[_Plan, bool]:
     """Return the plan for a text and these parameters, and whether it may be kept."""
     try:
         parsed = parse_with(sql, params)
     except OnlyForSqlite:
         return _Plan(None), True
-    catalog = Catalog(connection)
     try:
         plan = read_statement(parsed, params, catalog)
     except ProgrammingError:
-        if not catalog.definitions or catalog.is_migrating:
+        if not catalog.may_be_stale:
             raise
-        plan = read_statement(parsed, params, Catalog(connection, current_definition))  # this node may be behind
+        plan = read_statement(parsed, params, Catalog(catalog.connection, current_definition))
     return plan, not parsed.has_values
 
 
 def new_compiler(connection: Any) -> Any:
-    """Return a compiler for the expressions of a statement. As that of an UPDATE, it rounds as the alias's options say."""
+    """Return a compiler for a statement's expressions. As that of an UPDATE, it rounds as the options say."""
     query: Any = UpdateQuery(None)
     query.alias_map[""] = BaseTable("", "")  # to the translations, a query without any table is a part of a schema
     return connection.ops.compiler("SQLCompiler")(query, connection, connection.alias)
@@ -198,9 +195,8 @@ def _prepared(parsed: Parsed, reading: Reading) -> Prepared:
         raise unsupported(f"the statement {verb}")
     sql, params = inlined(statement.sql)
     description = tuple(Described(each.name) for each in statement.columns) or None
-    return Prepared(
-        sql, params, description, [field_of_value(each.node) for each in statement.columns], reading.locks_rows
-    )
+    fields = [field_of_value(each.node) for each in statement.columns]
+    return Prepared(sql, params, description, fields, reading.locks_rows)
 
 
 def _types_in_view(connection: Any, definition: str) -> list[Any]:

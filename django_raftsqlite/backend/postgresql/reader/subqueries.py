@@ -31,16 +31,13 @@ def quantified(symbol: str, value: Any, select: Select, *, is_all: bool) -> Any:
     if value.contains_over_clause or value.contains_aggregate:
         raise unsupported(f"an aggregate or a window function before {symbol} {'ALL' if is_all else 'ANY'}")
     rows = Select.of(select.rows(), select.reading)
-    test = condition(
-        operators.operate(symbol, value, Row(rows.nodes) if isinstance(value, Row) else only_column(rows)), "ANY"
-    )
+    member = Row(rows.nodes) if isinstance(value, Row) else only_column(rows)
+    test = condition(operators.operate(symbol, value, member), "ANY")
     # Of the tests' results, true wins over NULL, and NULL over false. ALL is the opposite of ANY of the opposite.
-    ranked = rows.sql(
-        [fill("ifnull({0}, 0.5)", value_sql(negated(test) if is_all else test, select.reading.compiler))]
-    )
-    found = Compiled(
-        fill("CASE ({0} ORDER BY 1 DESC LIMIT 1) WHEN 1 THEN 1 WHEN 0.5 THEN NULL ELSE 0 END", ranked), BOOLEAN
-    )
+    result = value_sql(negated(test) if is_all else test, select.reading.compiler)
+    ranks = rows.sql([fill("ifnull({0}, 0.5)", result)])
+    best = fill("CASE ({0} ORDER BY 1 DESC LIMIT 1) WHEN 1 THEN 1 WHEN 0.5 THEN NULL ELSE 0 END", ranks)
+    found = Compiled(best, BOOLEAN)
     return negated(found) if is_all else found
 
 
@@ -61,8 +58,7 @@ def array_of(select: Select) -> Any:
     rows = Select.of(select.rows(), select.reading)
     value = only_column(rows)
     field = field_of_value(value)
-    gathered = fill(
-        collected("json_group_array({0})", field), value_sql(containers.element(value), select.reading.compiler)
-    )
+    element = value_sql(containers.element(value), select.reading.compiler)
+    gathered = fill(collected("json_group_array({0})", field), element)
     whole = field if kind_of_field(field) == "array" else datatypes.array_of(field)
     return Compiled(fill("({0})", rows.sql([gathered])), whole, is_volatile=select.is_volatile)

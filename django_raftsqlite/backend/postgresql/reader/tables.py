@@ -41,6 +41,8 @@ class StoredColumn(NamedTuple):
 
 
 Definition: TypeAlias = tuple[StoredColumn, ...]
+Define: TypeAlias = Callable[[Any, str], Definition]
+"""A function that returns the definition of a connection's table."""
 
 _DEFINITION: Final = """
     SELECT name, lower(type), "notnull", pk, dflt_value, hidden,
@@ -129,6 +131,11 @@ def _definition(rows: Iterable[Any]) -> Definition:
     return tuple(map(StoredColumn._make, rows))
 
 
+def definition_in(database: Any, table: str) -> Definition:
+    """Return a table's definition in a connection of APSW's."""
+    return _definition(database.execute(_DEFINITION, (table,)))
+
+
 def current_definition(connection: Any, table: str) -> Definition:
     """Return a table's definition by a read of the connection's transaction."""
     return _definition(look_up(connection, _DEFINITION, table))
@@ -145,9 +152,9 @@ def local_definition(connection: Any, table: str) -> Definition:
     with suppress(Error, apsw.Error):  # the statement itself reports the node's troubles
         if driver is None or driver.unusable is not None:
             with gateway(connection.alias).reading() as file:
-                return _definition(file.execute(_DEFINITION, (table,)))
+                return definition_in(file, table)
         with driver.lock:  # only the connection's own reader has its temporary tables
-            return _definition(driver._readers.current().connection.execute(_DEFINITION, (table,)))
+            return definition_in(driver._readers.current().connection, table)
     return ()
 
 
@@ -158,7 +165,7 @@ class Catalog:
     - ``types_in_view`` gives the types of a view's columns from its SQL, as far as they can be found.
     """
 
-    def __init__(self, connection: Any, define: Callable[[Any, str], Definition] = local_definition) -> None:
+    def __init__(self, connection: Any, define: Define = local_definition) -> None:
         self.connection = connection
         self.is_migrating = is_migrating(connection)
         self._define = current_definition if self.is_migrating else define
@@ -173,6 +180,11 @@ class Catalog:
             return installed().by_table
         former = (each for each in state.apps.get_models(include_auto_created=True) if each._meta.managed)
         return installed().by_table | models_by_table(former)
+
+    @property
+    def may_be_stale(self) -> bool:
+        """Whether the reading has relied on this node's file, which may be behind the cluster."""
+        return bool(self.definitions) and self._define is local_definition
 
     def definition(self, table: str) -> Definition:
         if table not in self.definitions:
@@ -261,11 +273,8 @@ class Table:
 
     def _with_known_type(self, field: Any) -> Any:
         """Return a field, or for a project's own class of field one for the type of its column."""
-        if (
-            types.type_of_field(field) != types.OTHER
-            or is_array(field)
-            or search.search_type(types.column_field(field))
-        ):
+        is_known = types.type_of_field(field) != types.OTHER or is_array(field)
+        if is_known or search.search_type(types.column_field(field)):
             return field
         declared_type = str(field.db_type(self._catalog.connection)).lower()
         return named(field_of_declared(declared_type), field.column, null=field.null)

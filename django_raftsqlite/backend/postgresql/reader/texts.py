@@ -56,7 +56,7 @@ def tuples_among(params: Any) -> tuple[int | str, ...]:
 
 
 def parse_with(sql: str, params: Any) -> Parsed:
-    """Parse a text in Django's style. Raise OnlyForSqlite if PostgreSQL cannot, or if it has SQLite's placeholders."""
+    """Parse a text in Django's style. Raise OnlyForSqlite if PostgreSQL cannot, or for SQLite's placeholders."""
     written = dict.fromkeys(tuples_among(params), "({})")
     text, keys = numbered(sql, has_parameters=params is not None, written=written)
     if params and not keys and not isinstance(params, Mapping):

@@ -52,6 +52,11 @@ def _json_text(value: Any) -> str | None:
     return str(value.dumps(value.adapted)) if "psycopg2" in packages else None
 
 
+def _is_array(value: Any) -> bool:
+    """Return whether a value is a list that does not adapt itself for SQLite."""
+    return isinstance(value, list) and not hasattr(value, "__conform__")
+
+
 def as_decimal(number: int | float | Decimal) -> Decimal:
     """Return the number that psycopg writes. A float becomes its shortest digits."""
     found: Decimal = computed(checked, Decimal(float.__repr__(number) if isinstance(number, float) else number))
@@ -68,7 +73,7 @@ def type_of_value(value: Any) -> Any:
         return _type_of_number(value)
     if isinstance(value, datetime):
         return datatypes.TIMESTAMP if value.utcoffset() is None else datatypes.DATETIME
-    if isinstance(value, list):
+    if _is_array(value):
         return _type_of_list(value)
     found = next((field for classes, field in _BY_CLASS.items() if isinstance(value, classes)), None)
     return found or (datatypes.UNTYPED if _json_text(value) is None else datatypes.JSONB)
@@ -99,9 +104,8 @@ def _type_of_list(values: list[Any]) -> Any:
         return None
     if all(issubclass(each, int) and each is not bool for each in classes):
         bits = max(map(abs, elements)).bit_length()
-        return datatypes.array_of(
-            datatypes.SMALLINT if bits < 16 else datatypes.INTEGER if bits < 32 else datatypes.BIGINT
-        )
+        element = datatypes.SMALLINT if bits < 16 else datatypes.INTEGER if bits < 32 else datatypes.BIGINT
+        return datatypes.array_of(element)
     if len(classes) > 1:
         raise DataError(f"cannot dump lists of mixed types; got: {', '.join(sorted(c.__name__ for c in classes))}")
     if isinstance(elements[0], Decimal):
@@ -124,9 +128,9 @@ def as_sqlites(value: Any, connection: Any) -> Any:
 
 def shown(value: Any, connection: Any) -> Any:
     """Return a parameter in a form that the log of queries can quote."""
-    return (
-        str(value) if isinstance(value, list | tuple | dict) else _json_text(value) or as_sqlites(value, connection)
-    )
+    if isinstance(value, list | tuple | dict):
+        return str(value)
+    return _json_text(value) or as_sqlites(value, connection)
 
 
 def _compared(value: Decimal) -> Any:
@@ -142,12 +146,16 @@ def stored_form(value: Any, field: Any, connection: Any) -> Any:
     if value is None:
         return None
     kind = kind_of_field(field)
-    if isinstance(value, list):
+    if _is_array(value):
         return _stored_list(value, field, connection)
     if kind == "json":
         return computed(jsonb.canonical, _json_text(value) or value)
     if isinstance(value, str):
         return _parsed(bound([str.__str__(value)])[0], field, connection)
+    return _stored_scalar(value, kind, connection)
+
+
+def _stored_scalar(value: Any, kind: str, connection: Any) -> Any:
     if kind == "numeric":
         return as_decimal(value)
     if kind == "float":
@@ -159,9 +167,8 @@ def stored_form(value: Any, field: Any, connection: Any) -> Any:
 
 def _stored_list(values: list[Any], field: Any, connection: Any, *, limits: bool = False) -> Any:
     if kind_of_field(field) != "array":
-        return stored_form(
-            computed(arrays.as_text, _stored_list(values, datatypes.TEXTS, connection), "text"), field, connection
-        )
+        text = computed(arrays.as_text, _stored_list(values, datatypes.TEXTS, connection), "text")
+        return stored_form(text, field, connection)
     if kind_of_field(element_field(field)) in {"duration", "json"}:
         values = arrays.mapped(lambda each: stored_form(each, element_field(field), connection), values)
     return computed(arrays.encode, values, element_type(field, connection, limits=limits, cuts=False))

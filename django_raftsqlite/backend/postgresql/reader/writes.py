@@ -22,21 +22,13 @@ from .parser import Tree, nodes_of
 from .rows import NOTHING, aliased, condition_sql, result_sql
 from .scopes import Column, Scope, TableRelation, sql_name
 from .selects import read_columns, read_ctes, read_select
-from .sources import read_sources, table_named
+from .sources import name_in_text, read_sources, table_named
 from .tables import key_of
 from .values import Unfit, speller
 
 CLAUSES: Final = frozenset(("onConflictClause", "returningList", "usingClause"))
-_PARTS: Final = CLAUSES | {
-    "relation",
-    "withClause",
-    "cols",
-    "selectStmt",
-    "override",
-    "targetList",
-    "whereClause",
-    "fromClause",
-}
+_OF_INSERT: Final = frozenset(("cols", "selectStmt", "override"))
+_PARTS: Final = CLAUSES | _OF_INSERT | {"relation", "withClause", "targetList", "whereClause", "fromClause"}
 
 
 class Statement(NamedTuple):
@@ -63,9 +55,7 @@ class _Write:
         self.name: Sql = (sql_name(table.name), [])
         outer.reading.aliases |= {folded(table.name), "excluded"}
         self.beginning = read_ctes(tree.get("withClause"), self.scope)
-        self.target = TableRelation(
-            tree["relation"].get("alias", {}).get("aliasname", tree["relation"]["relname"]), table.name, table
-        )
+        self.target = TableRelation(name_in_text(tree["relation"]), table.name, table)
 
     def field(self, target: Tree) -> Any:
         """Return the field of a column that gets a value."""
@@ -76,15 +66,16 @@ class _Write:
         return field
 
     def default_of(self, field: Any) -> Sql:
-        stored = next(
-            (each.default for each in self.table.definition if key_of(each.name) == key_of(field.column)), None
-        )
+        defaults = {key_of(each.name): each.default for each in self.table.definition}
+        stored = defaults.get(key_of(field.column))
         return "NULL" if stored is None else f"({stored.replace('%', '%%')})", []
 
     def value(self, tree: Tree, field: Any, scope: Scope, spell: Any = None) -> Sql:
         """Return the SQL of a column's new value."""
         if "SetToDefault" in tree:
             return self.default_of(field)
+        if "MultiAssignRef" in tree:
+            return self._member(tree["MultiAssignRef"], field, scope)
         with suppress(Unfit):
             return "%s", [plain_value(tree, scope, spell or _speller(field))]
         return value_sql(assignment(read(tree, scope), field), self.compiler)
@@ -96,10 +87,7 @@ class _Write:
             field = self.field(target)
             if field.column in parts:
                 raise invalid(f'multiple assignments to same column "{field.column}"')
-            several = target["val"].get("MultiAssignRef")
-            value = (
-                self.value(target["val"], field, scope) if several is None else self._member(several, field, scope)
-            )
+            value = self.value(target["val"], field, scope)
             parts[field.column] = fill("{0} = {1}", (sql_name(field.column), []), value)
         return joined(", ", list(parts.values()))
 
@@ -114,11 +102,9 @@ class _Write:
         if len(members) != several["ncolumns"]:
             raise invalid("number of columns does not match number of values")
         member = members[several["colno"] - 1]
-        return (
-            self.value(member, field, scope)
-            if "RowExpr" in source
-            else value_sql(assignment(member, field), self.compiler)
-        )
+        if "RowExpr" in source:
+            return self.value(member, field, scope)
+        return value_sql(assignment(member, field), self.compiler)
 
     def where(self, tree: Tree | None, scope: Scope) -> Sql:
         condition = read_condition(tree, scope, "WHERE")
@@ -215,12 +201,8 @@ def _on_conflict(write: _Write, clause: Tree) -> Sql:
     excluded = TableRelation("excluded", "excluded", write.table)
     excluded.is_visible = False
     scope = Scope(write.scope.reading, write.scope.outer, [write.target, excluded], write.scope.ctes)
-    return fill(
-        "{0}UPDATE SET {1}{2}",
-        sql,
-        write.assignments(clause["targetList"], scope),
-        write.where(clause.get("whereClause"), scope),
-    )
+    assignments = write.assignments(clause["targetList"], scope)
+    return fill("{0}UPDATE SET {1}{2}", sql, assignments, write.where(clause.get("whereClause"), scope))
 
 
 def _conflict_target(write: _Write, infer: Tree) -> Sql:
@@ -233,12 +215,7 @@ def _conflict_target(write: _Write, infer: Tree) -> Sql:
         fields = [write.field(each) for each in elements]
     else:
         fields = []
-    terms = [sql_name(each.column) for each in fields] or [
-        sql_name(write.field(each).column)
-        if "name" in each
-        else stored_expression(each["expr"], write.target, write.scope)
-        for each in elements
-    ]
+    terms = [sql_name(each.column) for each in fields] or [_conflict_term(write, each) for each in elements]
     sql = f" ({', '.join(terms)})"
     if fields and all(hasattr(each, "model") for each in fields):
         sql = with_conflict_target(sql, fields, [each.column for each in fields], connection)
@@ -247,21 +224,21 @@ def _conflict_target(write: _Write, infer: Tree) -> Sql:
     return sql, []
 
 
+def _conflict_term(write: _Write, element: Tree) -> str:
+    if "name" in element:
+        return sql_name(write.field(element).column)
+    return stored_expression(element["expr"], write.target, write.scope)
+
+
 def _fields_of_constraint(write: _Write, name: str) -> list[Any]:
     for meta in (each._meta for each in write.table.models):
         if name == f"{meta.db_table}_pkey":
             return list(meta.pk_fields)
         for each in meta.constraints:
-            if (
-                key_of(each.name) == key_of(name)
-                and isinstance(each, models.UniqueConstraint)
-                and each.fields
-                and not each.condition
-            ):
+            is_of_fields = isinstance(each, models.UniqueConstraint) and each.fields and not each.condition
+            if is_of_fields and key_of(each.name) == key_of(name):
                 return [meta.get_field(field) for field in each.fields]
-    raise unsupported(
-        f"ON CONSTRAINT {name}, which is no UniqueConstraint of the model's fields, unlike a list of columns,"
-    )
+    raise unsupported(f"ON CONSTRAINT {name}, which is no UniqueConstraint of fields, unlike a list of columns,")
 
 
 def read_update(tree: Tree, outer: Scope) -> Statement:
@@ -271,10 +248,10 @@ def read_update(tree: Tree, outer: Scope) -> Statement:
     scope.relations.insert(0, write.target)
     if source is None and _has_subquery(tree["targetList"]):
         source = "(SELECT 1)", []  # with FROM, SQLite computes all new values before it changes the first row
-    parts = write.assignments(tree["targetList"], scope), NOTHING if source is None else fill(" FROM {0}", source)
-    return write.finished(
-        fill("UPDATE {0} SET {1}{2}{3}", write.name, *parts, write.where(tree.get("whereClause"), scope))
-    )
+    assignments = write.assignments(tree["targetList"], scope)
+    others = NOTHING if source is None else fill(" FROM {0}", source)
+    where = write.where(tree.get("whereClause"), scope)
+    return write.finished(fill("UPDATE {0} SET {1}{2}{3}", write.name, assignments, others, where))
 
 
 def read_delete(tree: Tree, outer: Scope) -> Statement:
