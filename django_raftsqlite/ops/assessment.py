@@ -15,7 +15,6 @@ from django.apps import apps
 from django.core import checks
 from django.db import DEFAULT_DB_ALIAS, connections
 
-from ..backend.configuration import configure
 from ..backend.configuration.engines import ENGINE, is_ours
 from ..backend.migrating.advice import OPTION
 from ..backend.migrating.trial import temporary_databases
@@ -51,7 +50,7 @@ class Finding(NamedTuple):
 class Assessment:
     """What was found in the project, and in ``more`` files or folders. No database of the project is opened.
 
-    ``migrations`` has the statements of migrations that SQLite refuses, and ``sql`` all other SQL and expressions.
+    ``migrations`` has the statements of migrations that are refused, and ``sql`` all other SQL and expressions.
     ``guarded`` has the SQL that a comparison keeps from running, and ``unseen`` what could not be read.
     ``left_out`` has the reason for each folder that was not searched.
     """
@@ -94,9 +93,8 @@ class Assessment:
                 self.unseen.append(Finding("", 0, what))
 
     def _read_files(self, connection: Any) -> None:
-        configuration = configure(connection.alias, connection.settings_dict)
         self._guards = Guards(sources.mentioning(self.files, comparisons.may_compare), postgresql=self.postgresql)
-        with closing(Dialect(configuration.node.registrars, postgresql=self.postgresql)) as dialect:
+        with closing(Dialect(connection)) as dialect:
             for path in (*self.files, *self.sql_files):
                 try:
                     if path.name.lower().endswith(_SQL_SUFFIXES):
@@ -129,7 +127,7 @@ class Assessment:
         path = sources.shown(source.path)
         is_migration = sources.is_migration(source.path)
         seen = set()
-        for sql in raw_sql.raw_sql(source, dialect.tables):
+        for sql in raw_sql.raw_sql(source, dialect.tables, postgresql=dialect.postgresql):
             verdicts = list(dialect.judge(sql, is_old=is_migration))
             unused = self._guards.unused(sql.node, source) if verdicts else None
             if unused is Unused.GUARDED:
@@ -154,7 +152,7 @@ class Assessment:
         """File a verdict on a statement that these migrations run."""
         if not verdict.advice:
             self.unseen.append(Finding(path, line, "this SQL is put together at run time"))
-        elif not (migrations and verdict.refused):
+        elif not migrations:
             self.sql.append(Finding(path, line, verdict.what, verdict.advice))
         elif not _SEQUENCES.search(verdict.sql) and not set(migrations).issubset(self._skipped):
             self.migrations.append(Finding(path, line, verdict.what, verdict.advice))
@@ -180,9 +178,6 @@ class Assessment:
 def _expressions(source: sources.Source, connection: Any) -> Iterator[Finding]:
     """Yield the expressions that work only on PostgreSQL, or have other SQL there."""
     path = sources.shown(source.path)
-    for own in raw_sql.only_for_postgresql(source):
-        what = f"{own.name}.as_postgresql() will not be called."
-        yield Finding(path, own.lineno, what, ["Add as_sqlite(), which computes the same."])
     for line, name in raw_sql.fallbacks(source):
         advice = 'Make it compute what PostgreSQL does. If it does, add the comment "# raftsqlite" to the line.'
         yield Finding(path, line, f"{name}.as_sqlite() will be called in production.", [advice])

@@ -82,6 +82,7 @@ def check_settings(
     found += libraries.of_project(configurations)
     found += moving.of_aliases(configurations)
     found += moving.of_comparisons(configurations)
+    found += moving.of_ilike(configurations)
     found += migrations.of_skipped(configurations)
     found += http.of_tables()
     found += site.of_storages()

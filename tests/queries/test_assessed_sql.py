@@ -10,9 +10,10 @@ from uuid import UUID
 
 import pytest
 from django.db import connection, models
+from django.db.utils import ConnectionHandler
 
-from django_raftsqlite.backend.configuration.sql import register_django_functions
-from django_raftsqlite.ops.assessing.dialect import RULES, Dialect
+from django_raftsqlite.ops.assessing.advice import ADVICE
+from django_raftsqlite.ops.assessing.dialect import Dialect
 from django_raftsqlite.ops.assessing.raw_sql import RawSql, Shape
 
 from .databases import rolled_back
@@ -33,48 +34,49 @@ class AssessedSale(models.Model):
 
 
 REFUSED = [
-    ("SELECT id::text FROM sale", "CAST", "SELECT CAST(id AS text) FROM sale"),
-    ('UPDATE "sale" s SET rank = 1', "AS before", 'UPDATE "sale" AS s SET rank = 1'),
-    ("DELETE FROM sale s WHERE s.id = 1", "AS before", "DELETE FROM sale AS s WHERE s.id = 1"),
-    ("DELETE FROM sale USING sale AS o WHERE o.id < sale.id", "EXISTS", None),
-    ("SELECT id FROM sale WHERE id = ANY('{1}')", "json_each", None),
-    ("SELECT ARRAY[1, 2]", "json_array", None),
-    ("SELECT * FROM unnest(ARRAY[1])", "json_each", None),
-    ("SELECT day - INTERVAL '1 day' FROM sale", "datetime(", None),
-    ("SELECT extract(year FROM day) FROM sale", "strftime", None),
-    ("SELECT id FROM sale WHERE name ILIKE 'z%'", "icontains", None),
-    ("SELECT id FROM sale WHERE name ~ '^Z'", "REGEXP", "SELECT id FROM sale WHERE name REGEXP '^Z'"),
-    ("SELECT DISTINCT ON (paid) id FROM sale", "row_number", None),
-    ("SELECT id FROM sale FOR UPDATE", "select_for_update", None),
-    ("SELECT to_jsonb(id) @> '1' FROM sale", "json_extract", None),
     ("SELECT pg_advisory_xact_lock(1)", "locks", None),
     ("NOTIFY sales", "notices", None),
+    ("LISTEN sales", "notices", None),
     ("SELECT reltuples FROM pg_class", "introspection", None),
-    ("SELECT id FROM public.sale", "schema", "SELECT id FROM sale ORDER BY id"),
     ("CREATE INDEX hashed ON sale USING hash (name)", "Meta.indexes", None),
     ("TRUNCATE sale", "DELETE FROM", "DELETE FROM sale"),
+    ("LOCK TABLE sale", "select_for_update", None),
     ("SET LOCAL statement_timeout = 0", "vendor", None),
     ("DO $$ BEGIN PERFORM 1; PERFORM 2; END $$", "in Python", None),
+    (
+        "CREATE TRIGGER t BEFORE UPDATE ON sale EXECUTE FUNCTION suppress_redundant_updates_trigger()",
+        "SQLite's",
+        None,
+    ),
     ("SELECT pg_backend_pid()", 'OPTIONS["functions"]', None),
-    ("SELECT string_agg(name, ',') FROM sale OFFSET 1", "SQLite's syntax", None),
-    ("SELECT date_trunc('day', day, 'UTC') FROM sale", "For date_trunc()", None),
-    ("SELECT greatest(id, 2) FROM sale", "max(a, b)", "SELECT max(id, 2) FROM sale ORDER BY id"),
-    ("SELECT jsonb_set('{}', '{a}', '1') IS NULL", "pg2_jsonb_set", None),
-    ("SELECT xmin FROM sale", "SQLite's syntax", None),
-    ("(SELECT 1) UNION (SELECT 2)", "SQLite's syntax", "SELECT 1 UNION SELECT 2 ORDER BY 1"),
-]
-MISREAD = [
-    ("SELECT count(*) FROM sale WHERE day >= date_trunc('day', day)", "/* sqlite */", None),
-    ("SELECT date(date_trunc('month', day)) FROM sale", "gives text", None),
-    ("SELECT coalesce(nullif(paid, paid), 'true') FROM sale", "without quotes", None),
-    ("SELECT CAST('2020-01-02' AS date)", "gives a number", None),
-    ("SELECT day + 1 FROM sale", "Dates are text", None),
-    ("SELECT id, max(day) FROM sale GROUP BY id", "as text", None),
-    ("SELECT price / 4 > 2 FROM sale", "decimals", None),
-    ("SELECT abs(random() * 1) < 1", "rand()", None),
-    ("SELECT name || paid FROM sale", "/* sqlite */", None),
+    ("SELECT xmin FROM sale", "docs/postgresql.md", None),
+    ("SELECT id FROM sale WHERE name SIMILAR TO 'Z%'", "docs/postgresql.md", None),
+    ("SELECT id::text FROM sale /* sqlite */", "SQLite's syntax", "SELECT id::text FROM sale ORDER BY id"),
+    ("ALTER TABLE sale ALTER COLUMN rank TYPE bigint", "SQLite's syntax", None),
 ]
 FINE = [
+    "SELECT id::text FROM sale ORDER BY id",
+    'UPDATE "sale" s SET rank = 1',
+    "DELETE FROM sale s WHERE s.id = 1",
+    "DELETE FROM sale USING sale AS o WHERE o.id < sale.id",
+    "SELECT id FROM sale WHERE id = ANY('{1}')",
+    "SELECT ARRAY[1, 2]",
+    "SELECT * FROM unnest(ARRAY[1])",
+    "SELECT day - INTERVAL '1 day', extract(year FROM day) FROM sale",
+    "SELECT id FROM sale WHERE name ILIKE 'z%' AND name ~ '^Z'",
+    "SELECT DISTINCT ON (paid) id FROM sale ORDER BY paid",
+    "SELECT id FROM sale ORDER BY id FOR UPDATE",
+    "SELECT to_jsonb(id) @> '1', greatest(id, 2) FROM public.sale ORDER BY id",
+    "SELECT string_agg(name, ',') FROM sale OFFSET 1",
+    "SELECT jsonb_set('{}', '{a}', '1') IS NULL",
+    "(SELECT 1) UNION (SELECT 2) ORDER BY 1",
+    "SELECT count(*) FROM sale WHERE day >= date_trunc('day', day)",
+    "SELECT date(date_trunc('month', day)) FROM sale",
+    "SELECT coalesce(nullif(paid, paid), 'true'), name || paid FROM sale ORDER BY id",
+    "SELECT CAST('2020-01-02' AS date), abs(random() * 1) < 1",
+    "SELECT day + 1, price / 4 > 2 FROM sale",
+    "SELECT id, max(day) FROM sale GROUP BY id ORDER BY id",
+    "CREATE VIEW named AS SELECT id::text FROM sale WHERE name ILIKE 'z%'",
     "SELECT id FROM sale WHERE name = 'true' OR name = 'a::b ILIKE now() -- ;' ORDER BY id",
     "SELECT count(*) FILTER (WHERE paid), max(id) FROM sale -- id::text",
     "WITH one(a) AS (SELECT 1), two(b) AS (SELECT 2) SELECT a + b FROM one, two",
@@ -104,18 +106,20 @@ def run(sql):
 
 
 @pytest.fixture(scope="module")
-def judge(databases):
-    with closing(Dialect([register_django_functions], postgresql=True)) as dialect:
+def judge(databases, tmp_path_factory):
+    settings = {"ENGINE": "django_raftsqlite", "NAME": tmp_path_factory.mktemp("unopened") / "db.sqlite3"}
+    reading = ConnectionHandler({"default": settings | {"OPTIONS": {"compatibility": "postgresql"}}})["default"]
+    with closing(Dialect(reading)) as dialect:
         yield lambda sql: list(dialect.judge(RawSql(ast.Constant(sql), sql, Shape.STATEMENTS), is_old=False))
 
 
-@pytest.mark.parametrize(("sql", "advice", "instead"), REFUSED + MISREAD)
+@pytest.mark.parametrize(("sql", "advice", "instead"), REFUSED)
 def test_a_finding_is_true_and_its_advice_cures_it(databases, judge, sql, advice, instead):
     (verdict,) = judge(sql)
     expected, seen = databases.answers(lambda: run(sql), AssessedSale)
     assert expected.error is None
-    assert seen != expected
-    assert verdict.refused == (seen.error is not None)
+    assert seen.error is not None
+    assert verdict.what.partition("` is refused: ")[2] in str(seen.error)
     assert advice in " ".join(verdict.advice)
     if instead:
         assert judge(instead) == []
@@ -138,7 +142,7 @@ def test_sql_that_works_alike_is_no_finding(databases, judge, sql):
     ],
 )
 def test_a_serial_column_is_a_finding_but_a_column_of_that_name_is_not(judge, sql, kind):
-    assert any("SERIAL" in advice for each in judge(sql.format(kind)) for advice in each.advice)
+    assert any("gives no numbers" in each.what for each in judge(sql.format(kind)))
     for other in ("ADD COLUMN {} text", "RENAME name TO {}", "ADD x int REFERENCES {}(id)"):
         assert judge(f"ALTER TABLE sale {other.format(kind)}") == []
 
@@ -149,11 +153,5 @@ def test_a_constraint_with_the_name_serial_is_no_finding(judge):
     assert judge('CREATE TABLE post ("constraint" serial PRIMARY KEY, a varchar (9))') != []
 
 
-def test_every_rule_applies_to_some_statement(judge):
-    others = [
-        "SELECT tags[1] FROM post",
-        "CREATE TABLE post (id SERIAL)",
-        "SELECT name COLLATE {language} FROM sale",
-    ]
-    statements = [sql for sql, *_ in REFUSED + MISREAD] + others
-    assert {rule.advice for rule in RULES} <= {each for sql in statements for each in judge(sql)[0].advice}
+def test_each_piece_of_advice_applies_to_some_statement(judge):
+    assert set(ADVICE) <= {each for sql, *_ in REFUSED for each in judge(sql)[0].advice}

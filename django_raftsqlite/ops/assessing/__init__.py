@@ -2,5 +2,7 @@
 
 - ``sources`` finds and reads the project's Python and SQL files, none of which it runs.
 - ``comparisons`` finds the code that asks for ENGINE or ``vendor``, and the code that the answer switches off.
-- ``raw_sql`` finds the SQL in a file, and ``dialect`` says what SQLite makes of it.
+- ``ilike`` finds the code that chooses ILIKE by that answer.
+- ``raw_sql`` finds the SQL in a file. ``dialect`` asks the reader of SQL or ``empty_database`` what happens to it,
+  and ``advice`` says what to write instead.
 """

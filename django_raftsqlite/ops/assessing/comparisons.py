@@ -34,7 +34,8 @@ def may_compare(content: bytes) -> bool:
 def advice(*, postgresql: bool) -> str:
     """Return what to write in place of a comparison."""
     instead = (
-        'Unless it guards raw SQL, write getattr(connection, "compatibility", connection.vendor) == "postgresql".'
+        "Unless it guards SQL that is refused here, "
+        'write getattr(connection, "compatibility", connection.vendor) == "postgresql".'
         if postgresql
         else 'Write connection.vendor == "sqlite".'
     )
@@ -70,10 +71,16 @@ class Comparison(NamedTuple):
 
 def changed_comparisons(source: Source, *, postgresql: bool) -> Iterator[Comparison]:
     """Yield the comparisons whose result may change, unless their lines show that they know this backend."""
+    found = all_changed_comparisons(source, postgresql=postgresql)
+    return (each for each in found if not _is_reviewed(each.node, source))
+
+
+def all_changed_comparisons(source: Source, *, postgresql: bool) -> Iterator[Comparison]:
+    """Yield the comparisons whose result may change."""
     if may_compare(source.content):
         for node in source.nodes:
             found = _comparison(node, source)
-            if found and found.changes(postgresql=postgresql) and not _is_reviewed(found.node, source):
+            if found and found.changes(postgresql=postgresql):
                 yield found
 
 
@@ -161,6 +168,7 @@ class Guards:
     """Knows which code the comparisons switch off, also through the project's functions and decorators."""
 
     def __init__(self, sources: Iterable[Source], *, postgresql: bool) -> None:
+        self._postgresql = postgresql
         self._results: dict[str, bool] = {}
         self._changed: set[str] = set()
         self._decorators: set[str] = set()
@@ -194,7 +202,7 @@ class Guards:
         for child, parent in source.outwards(node):
             if self._skips(parent, child, source):
                 return Unused.GUARDED
-            if _is_backwards(parent, child):
+            if _is_backwards(parent, child) or self._is_for_another_database(parent, source):
                 return Unused.BACKWARDS
             if isinstance(parent, ast.Assign | ast.FunctionDef) and parent not in seen:
                 name = parent.name if isinstance(parent, ast.FunctionDef) else last_name(parent.targets[0])
@@ -207,6 +215,14 @@ class Guards:
                 if reasons and None not in reasons:
                     return Unused.GUARDED if Unused.GUARDED in reasons else Unused.BACKWARDS
         return None
+
+    def _is_for_another_database(self, method: ast.AST, source: Source) -> bool:
+        """Return whether a node is such a method. The PostgreSQL setup calls as_postgresql() if it stands alone."""
+        name = method.name if isinstance(method, ast.FunctionDef) else ""
+        if name == "as_postgresql" and self._postgresql:
+            members = (part for each in ast.iter_child_nodes(source.parents[method]) for part in _defined(each))
+            return "as_sqlite" in members
+        return name in {"as_postgresql", "as_mysql", "as_oracle"}
 
     def _skips(self, parent: ast.AST, child: ast.AST, source: Source) -> bool:
         """Return whether a condition, an early return or a decorator keeps a child of ``parent`` from running."""
@@ -253,5 +269,11 @@ class Guards:
 def _is_backwards(parent: ast.AST, child: ast.AST) -> bool:
     if isinstance(parent, ast.Call) and last_name(parent) in {"RunSQL", "RunPython"}:
         return child in parent.args[1:2] or getattr(child, "arg", None) in {"reverse_sql", "reverse_code"}
-    others = {"as_postgresql", "as_mysql", "as_oracle", "database_backwards"}
-    return isinstance(parent, ast.FunctionDef) and parent.name in others
+    return isinstance(parent, ast.FunctionDef) and parent.name == "database_backwards"
+
+
+def _defined(statement: ast.AST) -> list[str]:
+    """Return the names that a statement of a class defines."""
+    if isinstance(statement, ast.FunctionDef):
+        return [statement.name]
+    return [last_name(each) for each in statement.targets] if isinstance(statement, ast.Assign) else []

@@ -14,10 +14,8 @@ from typing import Final, NamedTuple
 from django.core.exceptions import ImproperlyConfigured
 from django.db.models.expressions import BaseExpression
 
+from ...backend.postgresql.reader.examining import HOLE
 from .sources import Source, last_name
-
-HOLE: Final = "_unknown_"
-"""Stands for a part of the SQL that is known only at run time."""
 
 _STATEMENT: Final = re.compile(
     r"""(?sx) (?:\s|--[^\n]*\n|/\*.*?\*/)*+ \(? (?:
@@ -36,16 +34,19 @@ class Shape(Enum):
     STATEMENTS = auto()
     BEGINNING = auto()  # of a statement, or all of it
     EXPRESSION = auto()
-    TEMPLATE = auto()  # an expression that the compiler sees, and gives a type
     FRAGMENT = auto()
 
 
 class RawSql(NamedTuple):
-    """The SQL that begins at ``node``. The text is :data:`HOLE` if none of it can be read."""
+    """The SQL that begins at ``node``. The text is :data:`HOLE` if none of it can be read.
+
+    It ``is_for_sqlite`` if it stands in a method ``as_sqlite()``.
+    """
 
     node: ast.expr
     text: str
     shape: Shape
+    is_for_sqlite: bool = False
 
 
 @cache
@@ -60,15 +61,21 @@ def expression_classes() -> tuple[type, ...]:
     return tuple(dict.fromkeys(found))
 
 
-def raw_sql(source: Source, tables: frozenset[str]) -> Iterator[RawSql]:
+def raw_sql(source: Source, tables: frozenset[str], *, postgresql: bool) -> Iterator[RawSql]:
     """Yield what a file passes to the database, and each other string that is a statement.
 
     A statement in lower case must name one of the ``tables``, since "Select a file from the list" is none.
     """
+    for each in _all_sql(source, tables, postgresql=postgresql):
+        functions = (parent.name for _, parent in source.outwards(each.node) if isinstance(parent, ast.FunctionDef))
+        yield each._replace(is_for_sqlite="as_sqlite" in functions)
+
+
+def _all_sql(source: Source, tables: frozenset[str], *, postgresql: bool) -> Iterator[RawSql]:
     seen: set[ast.AST] = set()
     for argument, shape in _arguments(source):
         yield from _strings(argument, shape, source, seen)
-    yield from _of_expressions(source, seen)
+    yield from _of_expressions(source, seen, postgresql=postgresql)
     for node in source.nodes:
         if isinstance(node, ast.expr) and node not in seen and (text := _text(node)) is not None:
             seen.update(ast.walk(node))
@@ -186,13 +193,6 @@ def _methods(node: ast.ClassDef) -> dict[str, ast.AST]:
     return {each.name: each for each in node.body if isinstance(each, ast.FunctionDef)}
 
 
-def only_for_postgresql(source: Source) -> Iterator[ast.ClassDef]:
-    """Yield the classes of expressions that have a method for PostgreSQL, and none for SQLite."""
-    for node in _own_expressions(source)[1]:
-        if "as_postgresql" in _methods(node) and "as_sqlite" not in _methods(node):
-            yield node
-
-
 def fallbacks(source: Source) -> Iterator[tuple[int, str]]:
     """Yield the line and the class of each ``as_sqlite``, unless its line names this backend."""
     for node in source.nodes if b"as_sqlite" in source.content else ():
@@ -210,11 +210,16 @@ def fallbacks(source: Source) -> Iterator[tuple[int, str]]:
             yield node.lineno, name
 
 
-def _of_expressions(source: Source, seen: set[ast.AST]) -> Iterator[RawSql]:
+def _of_expressions(source: Source, seen: set[ast.AST], *, postgresql: bool) -> Iterator[RawSql]:
     """Yield the functions and templates of expressions, and the strings in their methods that write SQL."""
     names, classes = _own_expressions(source)
     for node in classes:
-        if "as_sqlite" not in _methods(node):  # otherwise, it was written for SQLite
+        methods = _methods(node)
+        if "as_sqlite" in methods:
+            continue  # it was written for SQLite
+        if postgresql and "as_postgresql" in methods:  # which may replace the class's template
+            yield from _of_method(methods["as_postgresql"], source, seen)
+        else:
             yield from _of_class(node, source, seen)
     for call in (node for node in source.nodes if isinstance(node, ast.Call)):
         if last_name(call) in names or last_name(call) == "as_sql":
@@ -229,7 +234,12 @@ def _of_class(node: ast.ClassDef, source: Source, seen: set[ast.AST]) -> Iterato
     given = {last_name(each.targets[0]): each.value for each in node.body if isinstance(each, ast.Assign)}
     count = getattr(given.get("arity"), "value", None)
     yield from _template(given, count if isinstance(count, int) else None, source, seen)
-    for each in (part for name in _WRITES_SQL & methods.keys() for part in ast.walk(methods[name])):
+    for name in _WRITES_SQL & methods.keys():
+        yield from _of_method(methods[name], source, seen)
+
+
+def _of_method(method: ast.AST, source: Source, seen: set[ast.AST]) -> Iterator[RawSql]:
+    for each in ast.walk(method):
         is_code = not _is_only_text(parent := source.parents[each]) and not isinstance(parent, ast.keyword)
         if is_code and isinstance(each, ast.expr) and each not in seen and (text := _text(each)) is not None:
             seen.update(ast.walk(each))
@@ -246,8 +256,8 @@ def _template(given: dict[str, ast.expr], count: int | None, source: Source, see
     texts: dict[str, str] = {name: each.text for name, each in parts.items() if each}
     seen.update(each.node for each in parts.values() if each)
     if texts:
-        arguments = [HOLE] * (1 + ("arg_joiner" in texts)) if count is None else ["?"] * min(count, 100)
+        arguments = [HOLE] * (1 + ("arg_joiner" in texts)) if count is None else ["%s"] * min(count, 100)
         texts["expressions"] = texts.get("arg_joiner", ", ").join(arguments)
         template = texts.get("template", "%(function)s(%(expressions)s)")
         text = re.sub(r"%%|%\((\w+)\)s", lambda found: texts.get(found[1], HOLE) if found[1] else "%", template)
-        yield RawSql(given[next(iter(parts))], text, Shape.TEMPLATE)
+        yield RawSql(given[next(iter(parts))], text, Shape.EXPRESSION)

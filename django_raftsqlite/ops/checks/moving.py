@@ -1,4 +1,4 @@
-"""System checks of what a move to this backend leaves behind: other aliases, and code that asks for the ENGINE."""
+"""System checks of what a move to this backend leaves behind: other aliases, and code that asks for its database."""
 
 from __future__ import annotations
 
@@ -13,7 +13,8 @@ from django.db import DEFAULT_DB_ALIAS, connections
 
 from ...backend.configuration import Configuration
 from ...backend.configuration.engines import is_ours
-from ..assessing import comparisons, sources
+from ...backend.own_sql import MARK
+from ..assessing import comparisons, ilike, sources
 
 
 def of_aliases(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:
@@ -74,4 +75,25 @@ def of_comparisons(configurations: Mapping[str, Configuration]) -> Iterator[chec
             f"These lines compare ENGINE, which has changed, so the site may silently do less: {', '.join(places)}.",
             hint=comparisons.advice(postgresql=postgresql),
             id="raftsqlite.W064",
+        )
+
+
+def of_ilike(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:
+    """Refuse the code of the project and of its apps that chooses ILIKE only for PostgreSQL, except in tests."""
+    if not any(each.compatibility == "postgresql" for each in configurations.values()):
+        return
+    places = []
+    files = sources.python_files([*sources.project_folders(), *(Path(app.path) for app in sources.other_apps())])
+    for source in sources.mentioning(files, ilike.may_choose):
+        if not sources.is_test(source.path):
+            with suppress(RecursionError):
+                places += [f"{sources.shown(source.path)}:{line}" for line in ilike.choices(source)]
+    if places:
+        yield checks.Error(
+            "This code asks for the vendor or ENGINE, and seems to use ILIKE only on PostgreSQL. Its LIKE for SQLite "
+            f"respects case here, and so silently finds fewer rows: {', '.join(places)}.",
+            hint='Use ILIKE here too: ask getattr(connection, "compatibility", connection.vendor) == "postgresql". '
+            f"To keep SQLite's LIKE, which ignores the case of ASCII letters, put {MARK} into that SQL. If the code "
+            'is right as it is, add "raftsqlite.E076" to SILENCED_SYSTEM_CHECKS.',
+            id="raftsqlite.E076",
         )

@@ -7,9 +7,9 @@ from contextlib import closing
 from textwrap import dedent
 
 import pytest
+from django.db.utils import ConnectionHandler
 
 from django_raftsqlite.backend.configuration.setups import postgresql_setup, sqlite_setup
-from django_raftsqlite.backend.configuration.sql import register_django_functions
 from django_raftsqlite.ops.assessing.comparisons import Guards, Unused, changed_comparisons
 from django_raftsqlite.ops.assessing.dialect import Dialect
 from django_raftsqlite.ops.assessing.raw_sql import fallbacks, raw_sql
@@ -18,13 +18,28 @@ from tests.support.pages import setups
 from tests.support.sites import Site
 
 
-@pytest.fixture(scope="module")
-def dialect():
-    def own(registry):
-        registry.create_function("own", 1, str)
+def register_own(registry):
+    registry.create_function("own", 1, str)
 
-    with closing(Dialect([register_django_functions, own], postgresql=True)) as found:
+
+def dialect_of(folder, **options):
+    options["functions"] = f"{__name__}.register_own"
+    settings = {"ENGINE": "django_raftsqlite", "NAME": folder / "db.sqlite3", "OPTIONS": options}
+    connection = ConnectionHandler({"default": settings})["default"]
+    with closing(Dialect(connection)) as found:
         yield found
+    assert connection.connection is None
+    assert list(folder.iterdir()) == []
+
+
+@pytest.fixture(scope="module")
+def dialect(tmp_path_factory):
+    yield from dialect_of(tmp_path_factory.mktemp("unopened"), compatibility="postgresql")
+
+
+@pytest.fixture(scope="module")
+def sqlites(tmp_path_factory):
+    yield from dialect_of(tmp_path_factory.mktemp("unopened"))
 
 
 @pytest.fixture
@@ -37,52 +52,56 @@ def parse(tmp_path):
 
 
 def verdicts(source, dialect):
-    return [
-        (sql, each) for sql in raw_sql(source, frozenset({"shop_item"})) for each in dialect.judge(sql, is_old=False)
-    ]
+    found = raw_sql(source, frozenset({"shop_item"}), postgresql=dialect.postgresql)
+    return [(sql, each) for sql in found for each in dialect.judge(sql, is_old=False)]
 
 
 @pytest.mark.parametrize(
     "code",
     [
-        "cursor.execute('select a::text from t where b = %s', [1])",
-        "connection.cursor().executemany(dedent('UPDATE t x SET a = %(a)s').strip(), rows)",
+        "cursor.execute('select a::money from t where b = %s', [1])",
+        "connection.cursor().executemany(dedent('UPDATE t x SET a[1] = %(a)s').strip(), rows)",
         "SQL = 'LISTEN x'\ndef f(cursor): cursor.execute(SQL)",
         "for each in ['SELECT 1', 'VACUUM ANALYZE t']: schema_editor.execute(each)",
-        "cursor.execute(f'UPDATE {table} x SET a = 1')",
-        "cursor.execute('UPDATE %s x SET a = 1' % table)",
-        "SQL = 'UPDATE {table} x SET a = 1'; cursor.execute(SQL.format(table=table))",
+        "cursor.execute(f'UPDATE {table} x SET a = b::money')",
+        "cursor.execute('UPDATE %s x SET a = b::money' % table)",
+        "SQL = 'UPDATE {table} x SET a = b::money'; cursor.execute(SQL.format(table=table))",
         "cursor.execute('SELECT missing(a) FROM ' + table + ' WHERE b')",
-        "sql = 'SELECT a FROM t'\nsql += ' WHERE b ILIKE %s'\ncursor.execute(sql)",
-        "fetch_all('SELECT a FROM t WHERE b IN %s', [ids])",
-        "fetch_all('select a::text from shop_item')",
+        "sql = 'SELECT a FROM t'\nsql += ' WHERE b SIMILAR TO %s'\ncursor.execute(sql)",
+        "sql = 'SELECT a FROM t WHERE c'\nsql += ' AND missing(b)'\ncursor.execute(sql)",
+        "fetch_all('SELECT a FROM t WHERE b IN %s FOR SHARE', [ids])",
+        "fetch_all('select a::money from shop_item')",
         "RunSQL([('ALTER INDEX a RENAME TO b', None)], RunSQL.noop)",
         "RunSQL(sql='CREATE FUNCTION f() RETURNS int AS $x$ SELECT 1; SELECT 2; $x$ LANGUAGE sql')",
-        "Item.objects.raw('SELECT * FROM t OFFSET 3')",
+        "Item.objects.raw('SELECT * FROM t TABLESAMPLE SYSTEM (3)')",
         "RawSQL('missing(a, %s)', [1])",
-        "items.extra(where=['a ILIKE %s'])",
+        "items.extra(where=['a SIMILAR TO %s'])",
         "items.extra({'b': 'missing(a)'})",
         "Func('a', function='MISSING')",
-        "Func('a', 'b', function='own')",
         "Func('a', 'b', function='split_part')",
-        "Func('a', template='%(expressions)s::text')",
+        "Func('a', template='%(expressions)s::money')",
         "class A(models.Aggregate): pass\nclass B(A): function = 'missing'",
-        "class A(Func): arg_joiner = ' @> '; template = '%(expressions)s'",
-        "class A(Lookup):\n def as_sql(self, *_): return '%s ILIKE %s' % (left, right), []",
+        "class A(Func): arg_joiner = ' <-> '; template = '%(expressions)s'",
+        "class A(Lookup):\n def as_sql(self, *_): return '%s SIMILAR TO %s' % (left, right), []",
+        "class A(Lookup):\n def as_postgresql(self, *_): return '%s SIMILAR TO %s' % (left, right), []",
         "class A(Func):\n def as_sql(self, *a): return super().as_sql(*a, function='missing')",
+        "class A(Func):\n def as_sqlite(self, *a): return self.as_sql(*a, function='initcap_')",
+        "class A(Func):\n def as_sqlite(self, *a): return self.as_sql(*a, template='(1::text)')",
+        "cursor.execute('SELECT a::text FROM t /* sqlite */')",
+        "cursor.execute('SELECT a::text, ifnull(b, 1) FROM t')",
     ],
 )
 def test_sql_is_found_wherever_a_project_writes_it(parse, dialect, code):
-    assert [(each.refused, bool(each.advice)) for _, each in verdicts(parse(code), dialect)] == [(True, True)]
+    assert [bool(each.advice) for _, each in verdicts(parse(code), dialect)] == [True]
 
 
 @pytest.mark.parametrize(
     "code",
     [
-        "'''SELECT a::text FROM t'''",
+        "'''SELECT a::money FROM t'''",
         "label = 'Select a file from the list (or drop it here)'",
         "logger.error('UPDATE of %s failed to SET a value', name)",
-        "assert 'SELECT a::text FROM t' in captured",
+        "assert 'SELECT a::money FROM t' in captured",
         "action.execute('not sql')",
         "view(template='shop/item.html', function='missing')",
         "cursor.execute('SELECT own(a), value FROM t, json_each(%s) WHERE b = %s LIMIT %s', values)",
@@ -91,6 +110,21 @@ def test_sql_is_found_wherever_a_project_writes_it(parse, dialect, code):
         "Func('a', function='own'), Func(*many, function='coalesce'), RawSQL('a DESC', [])",
         "Func(function='NOW'), Func('a', b, c, function='jsonb_set'), Func(*many, function='split_part')",
         "class A(Func):\n function = 'missing'\n def as_sqlite(self): pass",
+        "class A(Func):\n function = 'missing'\n def as_postgresql(self, *a): return self.as_sql(*a, function='abs')",
+        "cursor.execute(f'UPDATE {table} x SET a = b::text WHERE c ILIKE %s AND d = ANY(%s)', values)",
+        "fetch_all('SELECT a FROM t WHERE b IN %s', [ids])",
+        "cursor.execute(f'SELECT a::text FROM t {join} u ON u.a = t.a')",
+        "sql = 'SELECT a FROM t'\nsql += ' WHERE b ILIKE %s'\ncursor.execute(sql)",
+        "RawSQL('date_trunc(%s, at)', [unit]), RawSQL('a + b', []), items.extra(where=['a ILIKE %s'])",
+        "Func('a', template='%(expressions)s::text'), Func(unit, 'at', function='DATE_TRUNC')",
+        "class A(Func): arg_joiner = ' @> '; template = '%(expressions)s'",
+        "class A(Lookup):\n def as_sql(self, *_): return '%s ILIKE %s' % (left, right), []",
+        "cursor.execute('SELECT %s + %s, generate_series FROM generate_series(%s, %s, %s)', values)",
+        "cursor.execute(f\"SELECT '{day}'::date, now() - interval '{n} days', now() - interval '%s days'\", [1])",
+        "cursor.execute('SELECT a FROM (SELECT * FROM unknown) AS t')",
+        "cursor.execute(f'SELECT a FROM (SELECT {columns} FROM shop_product) AS t')",
+        "cursor.execute(f'SELECT a FROM shop_product {joins}')",
+        "cursor.execute('EXPLAIN SELECT id::text FROM shop_product')",
     ],
 )
 def test_other_text_and_sql_that_works_are_no_findings(parse, dialect, code):
@@ -111,17 +145,44 @@ def test_sql_that_is_put_together_at_run_time_is_named_as_unseen(parse, dialect,
 
 
 @pytest.mark.parametrize(
-    ("code", "count"),
+    ("sql", "reason"),
     [
-        ("RawSQL('date_trunc(%s, at)', [unit])", 1),
-        ("items.extra(where=['day > date_trunc(%s, at)'])", 1),
-        ("""Func('at', template="date_trunc('day', %(expressions)s) = day")""", 1),
-        ("""Func('at', template="date_trunc('day', %(expressions)s)")""", 0),
-        ("Func(unit, 'at', function='DATE_TRUNC')", 0),
+        ("SELECT missing FROM shop_product WHERE id = %s", 'column "missing" does not exist'),
+        ("SELECT missing FROM shop_product WHERE {condition}", 'column "missing" does not exist'),
+        ("UPDATE shop_product SET missing = %s", 'column "missing" of relation "shop_product" does not exist'),
+        ("SELECT id FROM shop_product WHERE id = name", "operator does not exist: "),
+        ("SELECT pg_sleep(1), %s + %s, pg_sleep(1)", "the function pg_sleep() is not supported"),
+        ("SELECT %s + %s, pg_sleep(1)", "the function pg_sleep() is not supported"),
+        ("SELECT %s + %s, 1::money", "a cast to the type money is not supported"),
+        ("SELECT %s + %s, a <-> b FROM t", "the operator <-> is not supported"),
+        ("SELECT %s + %s, (SELECT 1 FROM pg_class)", "PostgreSQL's catalog pg_class"),
+        ("TRUNCATE {table}", "the statement TRUNCATE is not supported"),
     ],
 )
-def test_date_trunc_is_named_unless_the_compiler_gives_it_a_type(parse, dialect, code, count):
-    assert [each.refused for _, each in verdicts(parse(code), dialect)] == [False] * count
+def test_a_refusal_that_no_value_can_avoid_has_the_readers_reason(parse, dialect, sql, reason):
+    ((_, verdict),) = verdicts(parse(f"cursor.execute(f{sql!r})"), dialect)
+    assert f"` is refused: {reason}" in verdict.what
+
+
+def test_old_sql_may_name_the_columns_of_the_past(parse, dialect):
+    (sql,) = raw_sql(parse("RunSQL('UPDATE shop_product SET gone = name + 1')"), frozenset(), postgresql=True)
+    assert [len(list(dialect.judge(sql, is_old=each))) for each in (False, True)] == [1, 0]
+
+
+@pytest.mark.parametrize(
+    ("code", "count"),
+    [
+        ("cursor.execute('select a::text from t where b = %s', [1])", 1),
+        ("cursor.execute(f'UPDATE t x SET a = {value}')", 1),
+        ("cursor.execute('SELECT missing(a) FROM ' + table + ' WHERE b')", 1),
+        ("items.extra(where=['a ILIKE %s'])", 1),
+        ("Func('a', 'b', function='own')", 1),
+        ("class A(Func):\n function = 'missing'\n def as_postgresql(self): pass", 1),
+        ("cursor.execute('SELECT own(name), id + name FROM shop_product WHERE id = %s', [1])", 0),
+    ],
+)
+def test_in_the_sqlite_setup_only_sqlite_judges(parse, sqlites, code, count):
+    assert [each.what[:14] for _, each in verdicts(parse(code), sqlites)] == ["SQLite refuses"] * count
 
 
 @pytest.mark.parametrize(
@@ -163,6 +224,8 @@ DECORATOR = "def pg_only(f):\n def wrapper():\n  if on_pg(): f()\n return wrappe
         ("@skipUnless(connection.vendor == 'postgresql', '')\nclass T:\n def test(self): RUN", Unused.GUARDED),
         ("def undo(): RUN\nRunPython(do, undo)", Unused.BACKWARDS),
         ("UNDO = 'TRUNCATE TABLE t'\nRunSQL('', reverse_sql=UNDO)", Unused.BACKWARDS),
+        ("class A:\n def as_postgresql(self): RUN\n def as_sqlite(self): pass", Unused.BACKWARDS),
+        ("class A:\n def as_postgresql(self): RUN", None),
         ("def both(): RUN\nRunPython(both, both)", None),
         ("if connection.vendor != 'mysql': RUN", None),
         (PREDICATE + "if on_pg() or wanted: RUN", None),
@@ -251,11 +314,12 @@ OBSTACLES = {
         raise SystemExit("no file is imported")
     """,
     "scripts/stock.py": """
-        cursor.execute("UPDATE shop_item i SET name = ''")
-        cursor.execute("UPDATE shop_stock SET sold = 'true'")
+        cursor.execute("UPDATE shop_item i SET name = name::money")
+        cursor.execute("UPDATE shop_item i SET title = 'true'")
         if on_postgresql():
             cursor.execute("SELECT reltuples FROM pg_class")
         cursor.execute(sys.argv[1])
+        cursor.execute("UPDATE shop_item i SET name = id::text WHERE name ILIKE %s", ["a%"])
     """,
     "scripts/old.py": "print 'Python 2'",
 }
@@ -286,9 +350,8 @@ def test_each_obstacle_has_its_place_and_nothing_is_run_or_changed(tmp_path):
         'shop/tools.py:2: ENGINE will be "django_raftsqlite"',
         "scripts/stock.py:3: `on_postgresql()` will be False.",
         "shop/models.py:7: django.contrib.postgres's TransactionNow",
-        "shop/models.py:10: Slug.as_postgresql()",
-        "scripts/stock.py:1: SQLite refuses",
-        "scripts/stock.py:2: SQLite may read",
+        "scripts/stock.py:1: `UPDATE shop_item i SET name = name::money` is refused: a cast to the type money",
+        "scripts/stock.py:2: `UPDATE shop_item i SET title = ",
         "shop/migrations/0001_initial.py:7: SQLite refuses",
         "keep it behind its condition:\n  scripts/stock.py:4\n",
         "such as:\n  shop/models.py:5\n",
@@ -296,10 +359,11 @@ def test_each_obstacle_has_its_place_and_nothing_is_run_or_changed(tmp_path):
         "scripts/old.py:1: the file cannot be read",
         "shop/models.py:14: The collation 'sv-x-icu'",
         "no such table: shop_item",
-        "10 findings in 10 Python files.",
+        "9 findings in 10 Python files.",
     ):
         assert expected in said, said
     assert status == 1
+    assert "as_postgresql" not in said
     assert sorted(tmp_path.rglob("*")) == before
 
 
@@ -352,7 +416,11 @@ def test_deep_folders_and_files_of_sql_are_read_and_what_is_left_out_is_named(tm
     _, said = manage(tmp_path, "raft", "assess", ".named")
     code, migrations = said.split("Raw SQL in migrations")
     scripts = {f"a/{encoding}.SQL:{line}" for encoding in encodings for line in (2, 3, 5)}
-    assert set(re.findall(r"(\S+): SQLite refuses", code)) == {"a/b/c/d/e.py:1", ".named/a.py:1", *scripts}
+    assert set(re.findall(r"(\S+): (?:SQLite refuses|`.*` is refused)", code)) == {
+        "a/b/c/d/e.py:1",
+        ".named/a.py:1",
+        *scripts,
+    }
     assert "shop/models.py:7: Median.as_sqlite()" in code and "shop/old.sql:1" in migrations
     assert re.findall(r"as arguments: (.*)", said) == ["linked", ".ops", "env"]
     assert "dump.sql:1: the file cannot be read: it is taken for a dump" in said

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from django.core.management import CommandError, call_command
+from django.core.management.base import SystemCheckError
 from django.db import connections
 from django.db.utils import ConnectionHandler
 from django.test import override_settings
@@ -148,6 +150,53 @@ def test_the_check_reads_the_projects_own_files_however_they_were_saved(tmp_path
     (tmp_path / "gone.py").symlink_to("nowhere")
     with override_settings(MEDIA_ROOT=tmp_path / "media"):
         assert compared(tmp_path) == ["a.py:3", "b.py:2", "shop/management/commands/c.py:1"]
+
+
+def ilikes(folder, setup=postgresql_setup):
+    """Return the places that the check of ILIKE names."""
+    found = list(moving.of_ilike({"default": moved(folder, setup())}))
+    assert all(each.id == "raftsqlite.E076" and each.is_serious() and "ILIKE here too" in each.hint for each in found)
+    return [place for each in found for place in each.msg.rpartition("rows: ")[2].rstrip(".").split(", ")]
+
+
+CHOICE = "def f():\n return 'LIKE' if connection.vendor == 'sqlite' else 'ILIKE'"
+
+
+@pytest.mark.parametrize(
+    ("code", "line"),
+    [
+        (CHOICE, 2),
+        (CHOICE + "  # raftsqlite", 2),
+        (CHOICE + "  # /* sqlite */", 2),
+        (CHOICE + "\ndef g(): return 'SELECT 1 /* sqlite */'", 2),
+        ("class A:\n async def f(self):\n  if 'postgres' in DATABASE['ENGINE']:\n   run(f'{a} ilike %s')", 4),
+        ("def f(): return {'postgresql': 'ILIKE', 'sqlite': 'LIKE'}[connection.vendor]", 1),
+        ("OPERATOR = 'ILIKE' if connection.vendor == 'postgresql' else 'LIKE'", 1),
+        ("def on_pg(): return connection.vendor == 'postgresql'\ndef f(): return 'ILIKE' if on_pg() else 'LIKE'", 2),
+        (CHOICE.replace("'LIKE'", "'/* sqlite */ LIKE'"), None),
+        (CHOICE.replace("connection.vendor", "getattr(connection, 'compatibility', connection.vendor)"), None),
+        (CHOICE.replace("sqlite", "mysql"), None),
+        ("def f(): return connection.vendor == 'postgresql'\ndef g(): return 'a ILIKE b'", None),
+        ("def f():\n 'No ILIKE.'\n return connection.vendor == 'postgresql' and 'name__ilike'", None),
+        ("def f(): return item.vendor == 'acme' and 'a ILIKE b'", None),
+    ],
+)
+def test_code_that_chooses_ilike_only_for_postgresql_fails_the_check(tmp_path, write, code, line):
+    write("shop/finder.py", code)
+    write("shop/test_finder.py", code)
+    assert ilikes(tmp_path) == [f"shop/finder.py:{line}"] * bool(line)
+    assert ilikes(tmp_path, sqlite_setup) == []
+
+
+def test_the_check_of_ilike_reads_the_installed_apps_too(tmp_path, write, monkeypatch):
+    for name in ("finder", "unused"):
+        write(f"site-packages/{name}/sql/search.py", CHOICE)
+    monkeypatch.setattr(sources, "other_apps", lambda: [SimpleNamespace(path=tmp_path / "site-packages/finder")])
+    assert ilikes(tmp_path) == ["site-packages/finder/sql/search.py:2"]
+    with pytest.raises(SystemCheckError, match=r"raftsqlite\.E076"):
+        call_command("check")
+    with override_settings(SILENCED_SYSTEM_CHECKS=["raftsqlite.E076"]):
+        call_command("check")
 
 
 def test_the_project_is_the_folder_of_manage_py_and_never_an_installed_package(tmp_path, monkeypatch):
