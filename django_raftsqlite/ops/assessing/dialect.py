@@ -95,7 +95,8 @@ class Dialect:
         code = _for_sqlite(found.sql or sql)
         error, is_certain = self._sqlite.refusal(code, shape, is_old=is_old)
         # With its missing parts, the text may be one that the reader takes.
-        is_sqlites = found.outcome is Outcome.SQLITES or (shape is not Shape.BEGINNING and HOLE not in sql)
+        is_complete = shape is not Shape.BEGINNING and HOLE not in sql
+        is_sqlites = found.outcome is Outcome.SQLITES or (found.outcome is Outcome.UNPARSED and is_complete)
         calls = self._sqlite.faulty_calls(code)
         if is_sqlites and (is_certain or calls):
             reason = error if is_certain else next(iter(calls.values()))

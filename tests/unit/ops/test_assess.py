@@ -124,6 +124,8 @@ def test_sql_is_found_wherever_a_project_writes_it(parse, dialect, code):
         "cursor.execute('SELECT a FROM (SELECT * FROM unknown) AS t')",
         "cursor.execute(f'SELECT a FROM (SELECT {columns} FROM shop_product) AS t')",
         "cursor.execute(f'SELECT a FROM shop_product {joins}')",
+        "cursor.execute('SELECT array_append(%s, %s)', values), RawSQL('array_append(%s, %s)', values)",
+        "cursor.execute('WITH pg_rows AS (SELECT 1) SELECT %s + %s FROM pg_rows', values)",
         "cursor.execute('EXPLAIN SELECT id::text FROM shop_product')",
     ],
 )
@@ -137,6 +139,7 @@ def test_other_text_and_sql_that_works_are_no_findings(parse, dialect, code):
         "def f(sql): cursor.execute(sql)",
         "RunSQL(path.read_text())",
         "cursor.execute(f'SELECT a FROM t {join} u ON u.a = t.a')",
+        "RunSQL('CREATE VIEW v AS SELECT a + b, c::text FROM t UNION SELECT * FROM unknown')",
         "SQL = 'SELECT a FROM %s'; cursor.execute(SQL % table)",
     ],
 )

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from django.db import DatabaseError
 
+from ....core.common.interruptions import raise_if_interruption
 from ....core.sqlite.text import first_word, located_tokens
 from ...own_sql import is_marked
 from ..expressions.memo import with_memo
@@ -59,6 +60,7 @@ class Outcome(Enum):
     REFUSED = auto()
     SQLITES = auto()  # SQLite gets it, and may refuse it
     UNPARSED = auto()  # PostgreSQL cannot parse it, so it is SQLite's unless some of it is missing
+    UNDECIDED = auto()  # SQLite gets it, but in words that depend on what is unknown
 
 
 class Examination(NamedTuple):
@@ -114,6 +116,7 @@ def examine_statement(sql: str, connection: Any, *, is_whole: bool, is_old: bool
 
 def _read(sql: str, connection: Any, *, is_whole: bool, is_old: bool) -> Examination:
     catalog = _Models(connection, is_old=is_old)
+    is_definition = first_word(sql) in {"CREATE", "ALTER"}
     parsed = None
     try:
         with naming(sql):
@@ -121,11 +124,13 @@ def _read(sql: str, connection: Any, *, is_whole: bool, is_old: bool) -> Examina
             prepared = read_statement(parsed, dict.fromkeys(parsed.keys), catalog).prepared
     except OnlyForSqlite:
         return Examination(Outcome.UNPARSED)
-    except DatabaseError as error:
-        if is_whole and parsed is not None and _is_certain(_reason(error), parsed, catalog):
+    except Exception as error:  # the reader may also fail on substitutes that no real statement has
+        raise_if_interruption(error)
+        if isinstance(error, DatabaseError) and is_whole and parsed and _is_certain(_reason(error), parsed, catalog):
             return Examination(Outcome.REFUSED, _reason(error))
-        return _whatever_is_unknown(_reason(error), parsed, connection)
-    if prepared is None or first_word(sql) in {"CREATE", "ALTER"}:
+        undecided = Examination(Outcome.UNDECIDED if is_definition else Outcome.RUNS)
+        return _certain_refusal(_reason(error), parsed, connection) or undecided
+    if prepared is None or is_definition:
         return Examination(Outcome.SQLITES, sql=prepared.sql if prepared else None)
     return Examination(Outcome.RUNS)
 
@@ -158,8 +163,9 @@ def examine_expression(sql: str, connection: Any) -> Examination:
             reading_within(compiler, with_memo, read, parsed.trees[0], Scope(reading))
     except OnlyForSqlite:
         return Examination(Outcome.UNPARSED if parsed is None else Outcome.SQLITES)
-    except DatabaseError as error:
-        return _whatever_is_unknown(_reason(error), parsed, connection)
+    except Exception as error:  # the reader may also fail on substitutes that no real expression has
+        raise_if_interruption(error)
+        return _certain_refusal(_reason(error), parsed, connection) or Examination(Outcome.RUNS)
     return Examination(Outcome.RUNS)
 
 
@@ -173,7 +179,7 @@ def items_in(sql: str, *, is_expression: bool) -> set[str]:
     return items_of(trees) | ({"catalog"} if has_catalog else set())
 
 
-def _reason(error: DatabaseError) -> str:
+def _reason(error: Exception) -> str:
     return str(vars(error).get("reason", error))
 
 
@@ -208,15 +214,19 @@ def _with_nulls(tree: Any, *, is_value: bool) -> Any:
     }
 
 
-def _whatever_is_unknown(reason: str, parsed: Parsed | None, connection: Any) -> Examination:
+def _certain_refusal(reason: str, parsed: Parsed | None, connection: Any) -> Examination | None:
     """Return a refusal if the reader's reason holds for all values and tables, or else if another one does."""
     if reason.startswith(_ABOUT_SYNTAX) and HOLE not in reason:
         return Examination(Outcome.REFUSED, reason)
-    for kind, parts in nodes_of(parsed.trees if parsed else []):
-        for error in _unlisted(kind, parts, connection):
-            if HOLE not in str(error):
-                return Examination(Outcome.REFUSED, str(error))
-    return Examination(Outcome.RUNS)
+    nodes = list(nodes_of(parsed.trees if parsed else []))
+    ctes = {parts["ctename"] for kind, parts in nodes if kind == "CommonTableExpr"}
+    errors = (
+        error
+        for kind, parts in nodes
+        if parts.get("relname") not in ctes
+        for error in _unlisted(kind, parts, connection)
+    )
+    return next((Examination(Outcome.REFUSED, str(each)) for each in errors if HOLE not in str(each)), None)
 
 
 def _unlisted(kind: str, parts: Tree, connection: Any) -> Iterator[Exception]:
@@ -230,9 +240,8 @@ def _unlisted(kind: str, parts: Tree, connection: Any) -> Iterator[Exception]:
             yield error
     elif kind == "A_Expr" and parts["kind"] == "AEXPR_SIMILAR":
         yield unsupported("SIMILAR TO")
-    elif kind == "A_Expr" and parts["kind"] == "AEXPR_OP":
-        symbol = name_of(parts["name"])
-        if f"operator {'' if 'lexpr' in parts else 'unary '}{symbol}" not in LISTED:
+    elif kind == "A_Expr" and parts["kind"] == "AEXPR_OP" and "lexpr" in parts:
+        if f"operator {(symbol := name_of(parts['name']))}" not in LISTED:
             yield unsupported(f"the operator {symbol}")
     elif kind == "RangeVar" and _is_catalog(parts) and not Catalog(connection).has_model(parts["relname"]):
         yield unsupported(f"PostgreSQL's catalog {parts['relname']}")
