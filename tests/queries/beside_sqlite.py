@@ -32,9 +32,9 @@ from .grammar import Tree
 
 FAMILIES = "numbers text conditionals casts times json aggregates windows subqueries orderings joins writes guards"
 FAILS_THERE, EXACT, NOT_STORED = "fails on sqlite3", "an exact decimal, time or JSON", "a value that would change"
-OTHER_VERSION, OLD_ROWS = "a number that a newer SQLite adds or prints", "a subquery that sees the old rows"
+OTHER_VERSION, OLD_ROWS = "a number that a newer SQLite computes or prints", "a subquery that sees the old rows"
 
-_ADDS_OR_PRINTS = re.compile(r"(Sum|Avg)\(|(Char|Text)Field\(|update\((name|body|code)=")
+_DEPENDS_ON_VERSION = re.compile(r"(Sum|Avg|Log)\(|(Char|Text)Field\(|update\((name|body|code)=")
 _UPDATES_FROM_ROWS = re.compile(r"update\(.*(Subquery|Exists)\(")
 _KEEPS_VALUES = re.compile(r"(decimal|date|datetime|time|duration)(\.aggregate)?")
 _MIXES_TIMES = re.compile(r"=<date(time)?>|Now\(\)")
@@ -114,7 +114,7 @@ def _kind(tree: Tree, expected: Answer, seen: Answer) -> str:
         return EQUAL
     if _may_differ(tree):
         return EXACT
-    if any(each.symbol in {"float", "decimal"} for each in tree.walk()) and _ADDS_OR_PRINTS.search(tree.code):
+    if any(each.symbol in {"float", "decimal"} for each in tree.walk()) and _DEPENDS_ON_VERSION.search(tree.code):
         return OTHER_VERSION
     return OLD_ROWS if tree.symbol == "any.write" and _UPDATES_FROM_ROWS.search(tree.code) else FAILURE
 

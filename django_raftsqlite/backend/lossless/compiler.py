@@ -143,6 +143,10 @@ class SQLCompiler(SelectingExactly, Translating, plain_compiler.SQLCompiler):
     def _column(self, node: Any, common: types.Type | None) -> Any:
         return None if common is None and _is_ordinary_result(node) else super()._column(node, common)
 
+    def _differing_columns(self) -> dict[int, types.Type]:
+        """Leave a union's integers beside floats as they are."""
+        return {place: found for place, found in super()._differing_columns().items() if found != types.FLOAT}
+
     def _grouped_as_number(self, node: Any, sql: Any, alias: str | None) -> Any:
         return (node, sql, alias) if _is_ordinary_result(node) else super()._grouped_as_number(node, sql, alias)
 

@@ -29,9 +29,9 @@ from ..postgresql.expressions.types import NUMBERS, type_of
 from ..postgresql.translations import Sql, Translation, is_customized, stock_bases, writes_own_sql
 from . import json, marked, schemas, stored, times
 from .decimals import as_integer, as_text
-from .types import computes_decimal
+from .types import computes_decimal, reads_time_as_number
 
-# ---- decimals
+# ---- values
 
 
 def _decimal(node: Any, compiler: Any) -> Sql | None:
@@ -72,6 +72,10 @@ def _cast(node: Any, compiler: Any) -> Sql | None:
     return None
 
 
+def _wrapper(node: Any, compiler: Any) -> Sql | None:
+    return by_django(node.expression, compiler) if reads_time_as_number(node) else None
+
+
 def _concatenation(node: Any, compiler: Any) -> Sql | None:
     if not any(map(computes_decimal, node.source_expressions)):
         return None
@@ -92,7 +96,7 @@ def _comparison(node: Any, compiler: Any) -> Sql | None:
         return comparisons.converted_comparison(node, compiler)
     if not node.rhs_is_direct_value():
         return stored.with_expression(node, compiler)
-    if type_of(node.lhs).kind != "numeric":
+    if type_of(node.lhs).kind != "numeric" or stored.is_beyond_floats(node):
         return None
     sql, params = (
         wide_decimals.lookup_as_stored(node, compiler)
@@ -112,6 +116,7 @@ _TABLE: Final[tuple[tuple[tuple[type, ...], Translation], ...]] = (
     ((models.Value,), _constant),
     ((CombinedExpression, Ref, functions.Cast, models.Window, *decimals.FUNCTIONS, *decimals.AGGREGATES), _decimal),
     ((CombinedExpression,), times.arithmetic),
+    ((models.ExpressionWrapper,), _wrapper),
     ((functions.Cast,), _cast),
     ((functions.ConcatPair,), _concatenation),
     ((functions.Now,), present_time),

@@ -25,6 +25,7 @@ from ..postgresql.expressions.types import type_of
 from ..postgresql.translations import Sql
 from .types import has_own_column
 
+_MOST_POWERS: Final = 400
 _MOST_RANGES: Final = 50
 _FEW_RANGES: Final = 4
 """With more ranges than these, SQLite may prefer to read the whole table."""
@@ -83,11 +84,17 @@ def between_borders(node: Any, lhs: Sql, most_units: int) -> Sql | None:
 # ---- constants
 
 
+def is_beyond_floats(node: Any) -> bool:
+    """Return whether a lookup has a decimal such as 1e999, which SQLite takes for infinity or zero."""
+    given = node.rhs if isinstance(node.rhs, list | tuple) else [node.rhs]
+    return any(isinstance(each, Decimal) and abs(each.adjusted()) > _MOST_POWERS for each in given)
+
+
 def _constants(node: Any, *, rounds: bool = False) -> list[Decimal] | None:
     """Return the numbers with which a lookup compares, or None if it has anything else."""
     field = types.column_field(types.declared_field(node.lhs))
     prepares = getattr(type(field), "get_db_prep_value", None)
-    if node.bilateral_transforms or prepares is not models.DecimalField.get_db_prep_value:
+    if is_beyond_floats(node) or node.bilateral_transforms or prepares is not models.DecimalField.get_db_prep_value:
         return None
     if not isinstance(node, lookups.In | lookups.Range):
         given = [node.rhs]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any, Final
 
 from django.db import models
@@ -16,6 +17,8 @@ from ..postgresql.translations import writes_own_sql
 
 _KEEP_INTEGERS: Final = (functions.Ceil, functions.Floor, functions.Sign, models.Sum)
 _IRRATIONAL: Final = (functions.Exp, functions.Ln, functions.Log, functions.Sqrt)
+_COMPUTED_EXACTLY: Final = frozenset(("integer", "numeric", "unknown", "other"))
+_PLAIN_NUMBER: Final = re.compile(r"-?[0-9]+(\.[0-9]+)?")
 _BITWISE: Final = frozenset(("&", "|", "#", "<<", ">>"))
 _KEEP_TYPES: Final = (CombinedExpression, functions.Abs, functions.Mod, *_KEEP_INTEGERS)
 
@@ -33,8 +36,10 @@ def computes_decimal(node: Any) -> bool:
 
 def retyped(node: Any, found: Type) -> Type:
     """Return a node's type, given the one that it has in the PostgreSQL setup."""
-    if found.kind == "numeric" and has_own_column(types.declared_field(node)):
+    if (found.kind == "numeric" and has_own_column(types.declared_field(node))) or reads_time_as_number(node):
         return OTHER
+    if found == types.UNKNOWN and _is_word(node):
+        return types.TEXT
     if type(node) in {Col, models.Value, Rewritten}:
         return BIGINT if found.kind == "integer" else found
     if writes_own_sql(node) and types.formula_of(node) is None:
@@ -44,6 +49,18 @@ def retyped(node: Any, found: Type) -> Type:
     if found == DURATION or found.kind in types.NUMBERS:
         return _of_count(node, found)
     return found
+
+
+def _is_word(node: Any) -> bool:
+    """Return whether a node is a constant text and no number. PostgreSQL would give it the type beside it."""
+    return isinstance(value := getattr(node, "value", None), str) and not _PLAIN_NUMBER.fullmatch(value)
+
+
+def reads_time_as_number(node: Any) -> bool:
+    """Return whether a node declares a date plus a number to be a number. SQLite computes with the year then."""
+    if type(node) is not models.ExpressionWrapper or type(inner := node.expression) is not CombinedExpression:
+        return False
+    return type_of(inner).kind == "date" and types.type_of_field(types.declared_field(node)).kind in types.NUMBERS
 
 
 def _of_count(node: Any, found: Type) -> Type:
@@ -57,10 +74,16 @@ def _of_count(node: Any, found: Type) -> Type:
 
 
 def _of_own_sql(node: Any, found: Type) -> Type:
-    """Return the type of a project's SQL, which may give a float where it declares an integer."""
+    """Return the type of a project's SQL, which may give a float where it declares an integer or a time."""
     if found.kind == "numeric" and not isinstance(node, models.Func | models.Subquery):
         return NUMERIC
-    return OTHER if found.kind == "integer" else found
+    if found.kind == "numeric" and not _has_exact_kinds(getattr(node, "source_expressions", [])):
+        return FLOAT
+    return OTHER if found.kind in {"integer", "time", *types.MOMENTS} else found
+
+
+def _has_exact_kinds(operands: list[Any]) -> bool:
+    return all(type_of(each).kind in _COMPUTED_EXACTLY for each in operands)
 
 
 def _of_number(node: Any, found: Type) -> Type:
@@ -82,8 +105,9 @@ def _of_decimal(node: Any, found: Type, operands: list[Any]) -> Type | None:
     if isinstance(node, functions.Cast):  # SQLite's cast ignores the field's sizes
         source = type_of(operands[0]) if operands else OTHER
         return source if source.kind == "numeric" else NUMERIC
-    is_exact = types.rule_for(types.WRAPPED, node) or (_is_decimal(node, operands) and _can_be_exact(node, operands))
-    return found if is_exact else None
+    if types.rule_for(types.WRAPPED, node):
+        return None if any(type_of(each) == OTHER for each in operands) or not _has_exact_kinds(operands) else found
+    return found if _is_decimal(node, operands) and _can_be_exact(node, operands) else None
 
 
 def _can_be_exact(node: Any, operands: list[Any]) -> bool:
@@ -93,7 +117,7 @@ def _can_be_exact(node: Any, operands: list[Any]) -> bool:
         return kinds[0] in {"integer", "numeric"} and type_of(operands[-1]).places == 0
     if isinstance(node, functions.Round | functions.Mod):
         return {*kinds} <= {"integer", "numeric"}
-    return not isinstance(node, _IRRATIONAL)
+    return _has_exact_kinds(operands) and not isinstance(node, _IRRATIONAL)
 
 
 def _is_decimal(node: Any, operands: list[Any]) -> bool:

@@ -206,6 +206,26 @@ def test_a_bad_value_in_an_expression_gets_sqlites_answer(rows: Any) -> None:
     assert list(rows.values_list("price", "n")) == [(None, "12 monkeys")]
 
 
+def test_values_of_mixed_types_get_sqlites_answer(rows: Any) -> None:
+    rows.create(price=D("10.55"), n=0, ratio=2.345, name="7b", day=MOMENT.date(), start=MOMENT.replace(2024, 5, 3))
+    as_type, text = models.ExpressionWrapper, models.TextField()
+    days = Func("start", function="julianday") - Func("day", function="julianday")
+    for expression, answer in (
+        (Cast(as_type(days, models.FloatField()), models.IntegerField()), 2),
+        (as_type(F("day") - 2000, models.IntegerField()), 24),
+        (Func("ratio", function="abs", output_field=money()), D("2.345")),
+        (as_type(F("name") + 0.125, money()), D("7.125")),
+        (Coalesce(F("price") / F("n"), Value("n/a"), output_field=text), "n/a"),
+        (Case(When(n=0, then=Value("none")), default=F("price") / F("n"), output_field=text), "none"),
+        (Window(Sum("name", output_field=money())), 7),
+    ):
+        assert column(rows, expression) == [answer], expression
+    words = Entry.objects.values_list(Value("x"), flat=True)
+    for name, stored_value in (("ratio", 2.345), ("price", 10.55), ("day", "2024-05-01")):
+        assert set(words.union(Entry.objects.values_list(name))) == {"x", stored_value}
+    assert rows.filter(price__lt=D("1e200000")).exists()
+
+
 def test_a_text_with_nul_is_stored_whole_and_found(rows: Any) -> None:
     ids = [write() for write in writes(rows, "name", "a\0b")]
     assert column(rows.filter(name="a\0b"), "name") == ["a\0b"] * len(ids)
