@@ -167,7 +167,7 @@ def _reads_sql(connection: Any) -> bool:
 def _pairs(statements: Sequence[Statement]) -> list[tuple[str, Any]]:
     if isinstance(statements, str):
         raise TypeError("a batch is a list of statements: write [sql], or [(sql, parameters), ...]")
-    return [(each, None) if isinstance(each, str) else (each[0], each[1]) for each in statements]
+    return [(each[0], each[1]) if isinstance(each, tuple | list) else (each, None) for each in statements]
 
 
 def _typed(answer: Answer, prepared: Any, connection: Any) -> Answer:

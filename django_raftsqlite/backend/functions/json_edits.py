@@ -112,6 +112,12 @@ def _expect(text: str, kind: str) -> str:
     raise DataError(f"cannot extract elements from {'an object' if found else 'a scalar'}")
 
 
+def _label(key: str | None) -> str:
+    if key is None:
+        raise DataError("null value not allowed for object key")
+    return key
+
+
 FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
     ("pg3_array_flat", 1): strict(lambda text: arrays.dump(arrays.flattened(text)) if text[1:2] == "[" else text),
     ("pg3_json_key", 2): strict(_key),
@@ -122,4 +128,5 @@ FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
     ("pg3_json_remove_path", 2): strict(_remove_path),
     ("pg3_json_strip_nulls", 1): strict(lambda text: jsonb.dump(_stripped(jsonb.parse(text)))),
     ("pg3_json_expect", 2): strict(_expect),
+    ("pg3_json_label", 1): _label,
 }

@@ -32,6 +32,7 @@ from .expressions.long_columns import wide_columns
 from .expressions.sql import Rewritten, is_condition
 from .reader import results, values
 from .reader.datatypes import JSON, JSONB, field_of_value
+from .reader.texts import text_of
 
 
 class DatabaseOperations(ContainerOperations, PlainOperations):
@@ -77,6 +78,7 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
         return with_conflict_target(sql, fields, columns, self.connection)
 
     def last_executed_query(self, cursor, sql, params):
+        sql = text_of(sql)
         if params is not None and not params:
             return sql.replace("%%", "%")  # Django would log a statement that cannot be run again
         return super().last_executed_query(cursor, sql, params)

@@ -10,7 +10,7 @@ from datetime import datetime, timedelta
 from decimal import Decimal
 from typing import Any
 
-from django.db import DataError, ProgrammingError
+from django.db import DataError, IntegrityError, ProgrammingError
 
 from .cases import Case
 from .ways import Unordered
@@ -102,7 +102,7 @@ def _beyond_sqlite(difference: Difference) -> bool:
 
 @listed("Computed decimals have only 15 digits in an array")
 def _long_decimals_in_array(difference: Difference) -> bool:
-    return difference.has(r"array_agg\(|ARRAY[\[(]") and difference.only(
+    return difference.has(r"array_agg\(|ARRAY[\[(]|CREATE VIEW") and difference.only(
         Decimal, lambda left, right: len(left.as_tuple().digits) > 15 and f"{left:.14e}" == f"{right:.14e}"
     )
 
@@ -124,6 +124,32 @@ def _places_in_array(difference: Difference) -> bool:
     return difference.has(r"ARRAY\[") and difference.only(
         Decimal, lambda left, right: left == right and right.as_tuple().exponent < left.as_tuple().exponent
     )
+
+
+@listed("A decimal whose places vary from row to row loses its last zeros")
+def _varying_places(difference: Difference) -> bool:
+    is_stored = difference.has(r"array_agg\(|ARRAY[\[(]|CREATE VIEW")
+    may_vary = difference.has(
+        r"CASE|COALESCE|GREATEST|LEAST| [/^] |(power|pow|avg|sqrt|exp|ln|log)\(|::numeric(?!\()"
+    )
+    return is_stored and may_vary and difference.only(Decimal, _has_fewer_digits)
+
+
+def _has_fewer_digits(expected: Decimal, seen: Decimal) -> bool:
+    is_equal = expected == seen or (len(expected.as_tuple().digits) > 15 and f"{expected:.14e}" == f"{seen:.14e}")
+    return is_equal and seen.as_tuple().exponent >= min(0, seen.normalize().as_tuple().exponent)
+
+
+@listed("NULL for an automatic id")
+def _null_for_id(difference: Difference) -> bool:
+    is_rejected = 'null value in column "id"' in str(difference.expected)
+    return is_rejected and isinstance(difference.expected, IntegrityError) and difference.has("INSERT INTO")
+
+
+@listed("a NULL whose type PostgreSQL cannot tell")
+def _untyped_null(difference: Difference) -> bool:
+    is_undecided = re.search("is not unique|could not determine|has type unknown", str(difference.expected))
+    return bool(is_undecided) and isinstance(difference.expected, ProgrammingError) and difference.has(r"None|NULL")
 
 
 @listed("An averaged or multiplied duration can differ by a microsecond")
@@ -165,7 +191,7 @@ def _unneeded_error(difference: Difference) -> bool:
 
 @listed("Raw SQL that fails on PostgreSQL may get an answer")
 def _tolerated_spelling(difference: Difference) -> bool:
-    """A name has other capitals, or 1 or 0 stands for a boolean. Our answer is PostgreSQL's to the right spelling."""
+    """A name has other capitals, 1 stands for true, or a float gets places. We answer as to the right spelling."""
     if not isinstance(difference.expected, ProgrammingError) or isinstance(difference.seen, Exception):
         return False
     message = str(difference.expected)
@@ -173,6 +199,8 @@ def _tolerated_spelling(difference: Difference) -> bool:
         mended = difference.case.rewritten(name[1], name[1].lower())
     elif re.search(r"exist: boolean (=|<>) integer|type boolean but expression is of type integer", message):
         mended = difference.case.rewritten(r"(flag (?:=|<>) )([01])\b", r"\1\2::boolean")
+    elif "function round(double precision, integer) does not exist" in message:
+        mended = difference.case.rewritten(r"round\(([\w.]+), (\d)\)", r"round(\1::numeric, \2)::float8")
     else:
         return False
     left = mismatches(difference.answers(mended)[0], difference.seen)

@@ -54,6 +54,19 @@ def _with_rows(node: Any, compiler: Any) -> Sql | None:
     return None if formula is None else ordinary(formula, compiler)
 
 
+@translates(lookups.In, lookups.Range)
+def _with_bilateral_transforms(node: Any, compiler: Any) -> Sql | None:
+    """Transform each listed value by itself. Django counts on one parameter for each, unlike a formula."""
+    if not (node.bilateral_transforms and node.rhs_is_direct_value()):
+        return None
+    given = [each for each in node.rhs if each is not None or isinstance(node, lookups.Range)]
+    field = node.lhs.output_field
+    values = (each if hasattr(each, "resolve_expression") else models.Value(each, field) for each in given)
+    transformed = [node.apply_bilateral_transforms(each).resolve_expression(compiler.query) for each in values]
+    found: Sql = compiler.compile(replaced(node, rhs=transformed, bilateral_transforms=[]))
+    return found
+
+
 @translates(models.Value)
 def _constant(node: Any, compiler: Any) -> Sql | None:
     return compiler.compile(models.Value(node.value)) if types.is_untyped(node) else None

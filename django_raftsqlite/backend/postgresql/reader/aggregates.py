@@ -12,7 +12,7 @@ from django.db.models.expressions import OrderByList, Star
 
 from . import containers, datatypes
 from .containers import call
-from .conversions import as_text, canonical, cast, converted, resolved, unified
+from .conversions import canonical, cast, converted, resolved, unified
 from .datatypes import BIGINT, BOOLEAN, FLOAT, INTEGER, JSON, JSONB, TEXT, UNTYPED, field_of_value, kind_of_field
 from .errors import invalid, unsupported
 from .nodes import Compiled, Row, Volatile, Written, all_of, kind, repeatable, retyped, typed
@@ -129,7 +129,7 @@ def _json(field: Any, group: Group, node: Any) -> Any:
 
 
 def _json_object(field: Any, group: Group, key: Any, value: Any) -> Any:
-    pairs = of_the_project("json_group_object", group, [as_text(key), containers.embedded(value, field)])
+    pairs = of_the_project("json_group_object", group, [containers.json_key(key), containers.embedded(value, field)])
     found = Written("nullif({0}, '{{}}')", JSON, pairs)
     return found if field is JSON else canonical(found)
 
@@ -155,7 +155,7 @@ def _discrete(group: Group, fraction: Any) -> Any:
     values, count = _sorted_values(group, resolved)
     field = field_of_value(group.order[0].expression)
     if field is datatypes.NUMERIC or kind_of_field(field) == "array":
-        raise unsupported("percentile_disc() of arrays, or of quotients,")
+        raise unsupported("percentile_disc() of arrays, or of decimals whose places vary,")
     chosen = Written("({0} ->> pg3_percentile_place({1}, {2}))", UNTYPED, values, count, fraction)
     return containers.element_of(chosen, field)
 
@@ -198,7 +198,9 @@ def _ranking(function: Any, field: Any) -> Signatures:
 
 def _positive(node: Any, function: str) -> int:
     number = integer_of(node, f"a count in {function}()")
-    if number is None or number <= 0:
+    if number is None:
+        raise unsupported(f"NULL as the count of {function}()")
+    if number <= 0:
         raise DataError(f"argument of {function} must be greater than zero")
     return number
 

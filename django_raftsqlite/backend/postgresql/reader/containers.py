@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from django.db import models
+from django.db.models.expressions import Col
 from django.db.models.fields import json as keys
 
 from ...functions.json import index_of, key_order
@@ -123,13 +124,29 @@ def operate(symbol: str, left: Any, right: Any) -> Any:
 def embedded(node: Any, field: Any) -> Any:
     """Return any value as an argument of SQLite's functions that build JSON of a field's type."""
     if isinstance(node, Row):
-        pairs = zip(map(models.Value, node.names), node.operands, strict=True)
-        node = json_object([each for pair in pairs for each in pair], field)
+        node = _object_of_row(node, field)
     if kind(node) == "numeric":
         return Written("json({0})", UNTYPED, as_text(node))
     if kind(node) == "json" and field_of_value(node) in (field, BUILT_JSONB):
         return Written("json({0})", UNTYPED, node)
     return Rewritten(canonical(node) if kind(node) == "json" else resolved(node), to_json, UNTYPED)
+
+
+def _object_of_row(row: Row, field: Any) -> Any:
+    pairs = zip(map(models.Value, row.names), row.operands, strict=True)
+    found = json_object([each for pair in pairs for each in pair], field)
+    if not row.is_optional:
+        return found
+    required = [each for each in row.operands if type(each) is Col and not each.target.null]
+    if not required:
+        raise unsupported("the JSON of an outer join's row, all of whose columns may be NULL,")
+    return Written("iif({0} ISNULL, NULL, {1})", field_of_value(found), required[0], found)
+
+
+def json_key(node: Any) -> Any:
+    """Return any value as the key of an object, which must not be NULL."""
+    key = as_text(node)
+    return key if isinstance(key, models.Value) else call("pg3_json_label", TEXT, key)
 
 
 def json_array(values: Sequence[Any], field: Any) -> Any:
@@ -141,7 +158,7 @@ def json_object(arguments: Sequence[Any], field: Any) -> Any:
     if len(arguments) % 2:
         raise invalid("argument list must have even number of elements")
     given = zip(arguments[::2], arguments[1::2], strict=True)
-    pairs = [(as_text(key), embedded(value, field)) for key, value in given]
+    pairs = [(json_key(key), embedded(value, field)) for key, value in given]
     has_known_keys = all(isinstance(key, models.Value) for key, _ in pairs)
     if field is not JSON and has_known_keys:  # in jsonb, the keys are sorted, and the last of equal ones wins
         by_key = {key.value: (key, value) for key, value in pairs}
@@ -194,6 +211,9 @@ def same_arrays(left: Any, right: Any, symbol: str) -> tuple[Any, Any, Any]:
 
 
 def _array_test(symbol: str, left: Any, right: Any) -> Any:
+    kinds = {kind_of_field(field_of_value(each).base_field) for each in (left, right) if kind(each) == "array"}
+    if len(kinds - {"other"}) > 1:  # unlike ||, these convert no elements
+        raise no_operator(symbol, left, right)
     return Written(_ARRAY_TESTS[symbol], BOOLEAN, *same_arrays(left, right, symbol)[:2])
 
 

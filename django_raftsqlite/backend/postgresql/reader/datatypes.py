@@ -35,6 +35,12 @@ class Real(models.FloatField):
     is_real = True
 
 
+class UnlistedType(models.Field):
+    """The type of a column that is declared as one of :data:`UNLISTED`, or as an `inet` that no field knows."""
+
+    declared_type = ""
+
+
 class SearchType(models.Field):
     """The type `tsvector` or `tsquery`, which is the field's name."""
 
@@ -101,6 +107,14 @@ NAMED: Final[dict[str, Any]] = {
     "tsquery": TSQUERY,
 }
 """The types by the names that the parser gives them."""
+UNLISTED: Final = frozenset(
+    (
+        *("bit", "varbit", "bpchar", "char", "citext", "name", "money", "timetz", "cidr", "macaddr", "oid", "xid"),
+        *("box", "circle", "line", "lseg", "path", "point", "polygon", "hstore", "jsonpath", "ltree", "record"),
+        *("xml", "daterange", "int4range", "int8range", "numrange", "tsrange", "tstzrange"),
+    )
+)
+"""The other types of PostgreSQL and of its usual extensions."""
 
 _INTEGERS: Final = {16: SMALLINT, 32: INTEGER, 64: BIGINT}
 _BY_KIND: Final = {types.type_of_field(each).kind: each for each in NAMED.values() if type(each) is not PlainJson}

@@ -266,33 +266,12 @@ def _case_of_random_value(subject: Any, tests: list[Any], results: list[Any], fi
 _INTERVAL_UNITS: Final = {2: "month", 4: "year", 8: "day", 1024: "hour", 2048: "minute", 4096: "second"}
 """The units that may follow an interval's literal, by the parser's code for them."""
 CASTS: Final = {**datatypes.NAMED, "varchar": TEXT, "regconfig": TEXT}
-_OTHER_TYPES: Final = frozenset(
-    (
-        *("bit", "varbit", "bpchar", "char", "citext", "name", "money", "timetz", "cidr", "macaddr", "oid", "xid"),
-        *(
-            "box",
-            "circle",
-            "line",
-            "lseg",
-            "path",
-            "point",
-            "polygon",
-            "hstore",
-            "jsonpath",
-            "ltree",
-            "record",
-            "xml",
-        ),
-        *("daterange", "int4range", "int8range", "numrange", "tsrange", "tstzrange"),
-    )
-)
-"""The types of PostgreSQL and of its usual extensions that the reader does not list."""
 
 
 def field_of_type(type_name: Tree) -> Any:
     """Return the field for a TypeName, with its length, or its digits and places."""
     name = name_of(type_name["names"])
-    if name in _OTHER_TYPES or (name.startswith("reg") and name not in CASTS):
+    if name in datatypes.UNLISTED or (name.startswith("reg") and name not in CASTS):
         raise unsupported(f"a cast to the type {'char' if name == 'bpchar' else name}")
     if name not in CASTS:
         raise invalid(f'type "{name}" does not exist')
@@ -397,6 +376,8 @@ def _call(parts: Tree, scope: Scope) -> Any:
     if name == "like_escape":
         return patterns.with_escape(*nodes)
     signatures = functions.FUNCTIONS.get(name) or moments.FUNCTIONS.get(name) or functions.OF_DJANGO.get(name)
+    if not signatures and name in CASTS and len(nodes) == 1:  # as in text(id)
+        return cast(nodes[0], CASTS[name])
     if not signatures:
         raise no_function(name)
     if any(each in parts for each in _OF_AGGREGATES):

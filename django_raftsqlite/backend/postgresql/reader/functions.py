@@ -22,6 +22,7 @@ from .datatypes import BIGINT, BOOLEAN, FLOAT, INTEGER, JSON, JSONB, TEXT, TEXTS
 from .errors import unsupported
 from .nodes import Volatile, Written, kind, repeatable, typed
 from .parameters import integer_of, value_of
+from .patterns import without_collation
 from .signatures import Signatures
 
 Builder = Callable[..., Any]
@@ -64,6 +65,11 @@ def _truncated(number: Any, places: Any = None) -> Any:
     return _rounded(operators.operate("-", number, rest), models.Value(count))
 
 
+def _power(base: Any, exponent: Any) -> Any:
+    is_untyped = kind(base) == kind(exponent) == "unknown"
+    return operators.operate("^", converted(base, FLOAT) if is_untyped else base, exponent)
+
+
 def _common_logarithm(number: Any) -> Any:
     return typed(functions.Log(converted(models.Value(10), datatypes.NUMERIC), number))
 
@@ -79,7 +85,7 @@ _NUMBERS: Final[dict[str, Signatures]] = {
     **{name: {"float": _sql(name, FLOAT)} for name in ("sinh", "cosh", "tanh", "asinh")},
     **{name: {"float": _written(f"ifnull({name}({{0}}), {_OUT_OF_DOMAIN})", FLOAT)} for name in ("acosh", "atanh")},
     **{name: {"number": _django(functions.Ceil)} for name in ("ceil", "ceiling")},
-    **{name: {"number number": partial(operators.operate, "^")} for name in ("power", "pow")},
+    **{name: {"any any": _power} for name in ("power", "pow")},
     "floor": {"number": _django(functions.Floor)},
     "atan2": {"float float": _django(functions.ATan2, FLOAT)},
     "round": {
@@ -127,10 +133,21 @@ def _formatted(template: Any, *nodes: Any) -> Any:
     return _concatenated(*parts)
 
 
+def _part_of_bytes(whole: Any, *counts: Any) -> Any:
+    """Return `substr()` of bytes. The same part of a text that is at least as long gives its length."""
+    whole, start = (repeatable(each, "substr() of bytes") for each in (whole, counts[0]))
+    length = functions.Substr(Written("hex(zeroblob(length({0})))", TEXT, whole), *counts, output_field=TEXT)
+    text = "iif({0} || {2} ISNULL, NULL, ifnull(substr({0}, max({1}, 1), length({2})), x''))"
+    return Written(text, datatypes.BINARY, whole, start, length)
+
+
+def _in_other_case(function: Any) -> Signatures:
+    return {"text": lambda text: function(without_collation(text), output_field=TEXT)}
+
+
 _SUBSTR: Final = {
-    f"{what} {counts}": _django(functions.Substr, field)
-    for what, field in (("text", TEXT), ("binary", datatypes.BINARY))
-    for counts in ("integer", "integer integer")
+    **dict.fromkeys(("text integer", "text integer integer"), _django(functions.Substr, TEXT)),
+    **dict.fromkeys(("binary integer", "binary integer integer"), _part_of_bytes),
 }
 _LENGTH: Final = {"text": _django(functions.Length, INTEGER)}
 _POSITION: Final = {"text text": _django(functions.StrIndex, INTEGER)}
@@ -144,8 +161,8 @@ def _substring(text: Any, start: Any) -> Any:
 
 
 _TEXT: Final[dict[str, Signatures]] = {
-    "lower": {"text": _django(functions.Lower, TEXT)},
-    "upper": {"text": _django(functions.Upper, TEXT)},
+    "lower": _in_other_case(functions.Lower),
+    "upper": _in_other_case(functions.Upper),
     "reverse": {"text": _django(functions.Reverse, TEXT)},
     "md5": {"text": _django(functions.MD5, TEXT)},
     "left": {"text integer": _django(functions.Left, TEXT)},
@@ -166,7 +183,7 @@ _TEXT: Final[dict[str, Signatures]] = {
     "translate": {"text text text": _sql("translate", TEXT)},
     "split_part": {"text text integer": _sql("split_part", TEXT)},
     "starts_with": {"text text": partial(Written, "(instr({0}, {1}) = 1)", BOOLEAN)},
-    "initcap": {"text": _sql("pg3_initcap", TEXT)},
+    "initcap": {"text": lambda text: call("pg3_initcap", TEXT, without_collation(text))},
     "unistr": {"text": _sql("unistr", TEXT)},
     "chr": {"integer": _django(functions.Chr, TEXT)},
     "ascii": {"text": _django(functions.Ord, INTEGER)},

@@ -61,6 +61,7 @@ def interval(text: str, unit: str = "second") -> Any:
         raise DataError("an interval of more than 290,000 years is not supported, because SQLite has 64 bits for it")
     # Django's Value is divided into days and hours as a timedelta is, which "30 hours" and "-1 hour" are not.
     rest = models.Value(timedelta(microseconds=length)) if 0 <= microseconds < DAY else constant(length, DURATION)
+    rest.value_now = lambda: timedelta(microseconds=length)
     return Months(models.Value(months), rest) if months else rest
 
 

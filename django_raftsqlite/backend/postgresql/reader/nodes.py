@@ -108,19 +108,29 @@ decimals.EXACT_FORMS[Exact] = lambda node, compiler: node.write(compiler)
 
 
 class Unknown(Node):
-    """A string literal or NULL, also as a parameter. ``typed`` gives its value in the type that the context needs."""
+    """A string literal or NULL, also as a parameter. It has no type yet."""
 
     def __init__(self, typed: Callable[[Any], Any], value: Callable[[], Any]) -> None:
         super().__init__(UNTYPED)
-        self.typed = typed
+        self._typed = typed
         self.value_now = value
+
+    def typed(self, field: Any) -> Any:
+        """Return the value in the type that the context needs."""
+        found = self._typed(field)
+        found.value_now = self.value_now
+        return found
 
 
 class Row(Node):
-    """A row value such as `(a, b)`, or a whole row of a table. It is only compared, or turned into JSON."""
+    """A row value such as `(a, b)`, or a whole row of a table. It is only compared, or turned into JSON.
 
-    def __init__(self, members: Sequence[Any], names: Sequence[str] = ()) -> None:
+    A row ``is_optional`` if an outer join may leave it out.
+    """
+
+    def __init__(self, members: Sequence[Any], names: Sequence[str] = (), *, is_optional: bool = False) -> None:
         super().__init__(UNTYPED)
+        self.is_optional = is_optional
         self.operands = members
         self.is_of_table = bool(names)
         self.names = names or [f"f{place}" for place in range(1, len(members) + 1)]

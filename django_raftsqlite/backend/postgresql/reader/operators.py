@@ -43,6 +43,8 @@ def operate(symbol: str, left: Any, right: Any) -> Any:
     """Return `left symbol right`."""
     if symbol not in BINARY:
         raise unsupported(f"the operator {symbol}")
+    if symbol not in {"=", "<>"}:
+        _refuse_unlisted_types(symbol, left, right)
     if symbol in comparisons.OPERATORS:
         return comparisons.compare(symbol, left, right)
     if symbol in patterns.OPERATORS:
@@ -54,6 +56,15 @@ def operate(symbol: str, left: Any, right: Any) -> Any:
     if symbol in _CONNECTORS and (symbol, kind(left)) != ("-", "json"):
         return _arithmetic(symbol, left, right)
     return containers.operate(symbol, left, right)
+
+
+def _refuse_unlisted_types(symbol: str, *nodes: Any) -> None:
+    """Refuse an operator that has a meaning of its own for an operand's type, as `<<` has for a network."""
+    for node in nodes:
+        if isinstance(column := getattr(node, "target", None), datatypes.UnlistedType):
+            raise unsupported(f"the operator {symbol} on the type {column.declared_type}")
+        if kind(node) == "inet" and symbol in {*_BITWISE, "+", "-", "&&"}:
+            raise unsupported(f"the operator {symbol} on an IP address")
 
 
 def operate_on_one(symbol: str, node: Any) -> Any:

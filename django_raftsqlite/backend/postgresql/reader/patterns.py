@@ -9,9 +9,11 @@ from django.db import DataError, models
 from django.db.models import functions, lookups
 
 from ...functions import text as text_functions
+from ..expressions.rewriting import walk
 from .comparisons import no_operator
 from .conversions import resolved
 from .datatypes import BOOLEAN, TEXT
+from .errors import unsupported
 from .nodes import Written, kind, left_side, negated, retyped
 from .parameters import value_of
 
@@ -25,12 +27,21 @@ def match(symbol: str, text: Any, pattern: Any) -> Any:
         raise no_operator(symbol, text, pattern)
     text, pattern = (retyped(each, TEXT) if kind(each) == "other" else resolved(each) for each in (text, pattern))
     ignores_case = symbol.endswith("*")
+    if ignores_case:
+        text, pattern = map(without_collation, (text, pattern))
     if "~~" in symbol:
         found = _like(text, pattern, ignores_case=ignores_case)
     else:
         given = pattern.value if isinstance(pattern, models.Value) else pattern
         found = (lookups.IRegex if ignores_case else lookups.Regex)(left_side(text), given)
     return negated(found) if symbol.startswith("!") else found
+
+
+def without_collation(text: Any) -> Any:
+    """Return a text whose case will be changed or ignored. Refuse a COLLATE, which has other rules for that."""
+    if any(isinstance(each, functions.Collate) and vars(each)["collation"] != "default" for each in walk(text)):
+        raise unsupported("a COLLATE within upper(), lower(), ILIKE or the like")
+    return text
 
 
 def _like(text: Any, pattern: Any, *, ignores_case: bool) -> Any:

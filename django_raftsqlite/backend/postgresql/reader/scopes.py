@@ -65,11 +65,12 @@ class Relation:
     """An item of FROM. ``name`` is what the text calls it, and ``alias`` what our SQL does.
 
     The columns of the two sides of USING can only be named with their relation: those are not ``is_visible``.
-    The name of a function that ``is_scalar`` also means its only column.
+    The name of a function that ``is_scalar`` also means its only column. An outer join makes one ``is_optional``.
     """
 
     is_visible = True
     is_scalar = False
+    is_optional = False
 
     def __init__(self, name: str | None, alias: str | None, columns: Sequence[Column] = ()) -> None:
         self.name = name
@@ -166,6 +167,7 @@ class Reading:
 
     def make_nullable(self, relation: Relation) -> None:
         """Tell the compiler that an outer join may leave a relation's columns NULL."""
+        relation.is_optional = True
         if not self.is_embedded and relation.alias is not None:
             self.compiler.query.alias_map[relation.alias].join_type = LOUTER
 
@@ -252,4 +254,4 @@ class Scope:
 
 def _whole_row(relation: Relation) -> Row:
     columns = relation.columns()
-    return Row([each.node for each in columns], [each.name for each in columns])
+    return Row([each.node for each in columns], [each.name for each in columns], is_optional=relation.is_optional)

@@ -12,10 +12,11 @@ from ..expressions.sql import call, fill
 from ..translations import Sql
 from . import comparisons, containers, datatypes, operators
 from .conversions import converted, unified
-from .datatypes import BIGINT, DURATION, JSON, JSONB, TEXT, UNTYPED, field_of_value, kind_of_field
+from .datatypes import BIGINT, JSON, JSONB, TEXT, UNTYPED, field_of_value, kind_of_field
 from .errors import invalid, unsupported
+from .moments import interval
 from .nodes import Compiled, Written, is_volatile, kind, value_sql
-from .parameters import value_of
+from .parameters import integer_of, value_of
 from .rows import Select, Shape, computed_column, name_at, relation_of
 from .scopes import Column, Reading, Relation, sql_name
 from .signatures import Signatures
@@ -101,7 +102,7 @@ def _series(reading: Reading, start: Any, stop: Any, step: Any = None) -> Source
         raise unsupported("generate_series() of anything but integers, or of moments with a step,")
     step = models.Value(1) if step is None else step
     if kind(step) == "unknown":
-        step = converted(step, field if kind(start) == "integer" else DURATION)
+        step = _step_of(step, field)
     alias = reading.new_alias("series")
     shapes = [Shape("generate_series", field, is_computed=True), Shape("ordinality", BIGINT)]
     relation = relation_of(shapes, None, alias)
@@ -117,11 +118,18 @@ def _series(reading: Reading, start: Any, stop: Any, step: Any = None) -> Source
     return fill(template, *(value_sql(each, reading.compiler) for each in parts), (sql_name(alias), [])), relation
 
 
+def _step_of(literal: Any, field: Any) -> Any:
+    text = literal.value_now()
+    if text is None:
+        return literal
+    return models.Value(integer_of(literal, "a step")) if kind_of_field(field) == "integer" else interval(text)
+
+
 def _rises(step: Any) -> bool:
     parts = step.operands if kind(step) == "months" else [step]
-    sizes = [value_of(each, "a step of generate_series()") or 0 for each in parts]
+    sizes = [value_of(each, "a step of generate_series()") for each in parts]
     if not all(isinstance(each, int | timedelta) for each in sizes):
-        raise unsupported("this step of generate_series()")
+        raise unsupported("a step of generate_series() that is NULL, or no integer and no interval,")
     signs = {size > type(size)() for size in sizes if size}
     if not signs:
         raise DataError("step size cannot equal zero")

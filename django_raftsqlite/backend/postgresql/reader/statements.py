@@ -28,7 +28,7 @@ from .results import Described
 from .scopes import Column, Reading, Scope
 from .selects import read_select
 from .tables import Catalog, Define, Definition, current_definition, installed, local_definition
-from .texts import Parsed, Store, parse_with, tuples_among, values_of
+from .texts import Parsed, Store, parse_with, text_of, tuples_among, values_of
 from .values import Unfit, as_sqlites
 from .writes import Statement, read_delete, read_insert, read_update
 
@@ -91,6 +91,7 @@ def as_it_is(sql: str, params: Any, connection: Any) -> Prepared:
 
 def prepare(sql: str, params: Any, connection: Any, define: Define | None = None) -> Prepared:
     """Return a site's statement as SQLite must run it. ``define`` stands for another schema than the present one."""
+    sql = text_of(sql)
     if hasattr(params, "__getitem__") and not isinstance(params, list | tuple | Mapping):
         params = list(params)
     if not isinstance(sql, str) or not isinstance(params, list | tuple | Mapping | None):

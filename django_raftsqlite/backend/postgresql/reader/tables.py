@@ -87,6 +87,10 @@ def field_of_declared(declared_type: str) -> Any:
         return models.CharField(max_length=sizes[0])
     if sizes and base in {"decimal", "numeric"}:
         return models.DecimalField(max_digits=sizes[0], decimal_places=[*sizes, 0][1])
+    if base not in _DECLARED and base in {*datatypes.UNLISTED, "inet"}:
+        field = datatypes.UnlistedType()
+        field.declared_type = base
+        return field
     return _DECLARED.get(base, models.Field)()
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from decimal import Decimal
+from types import NoneType
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from ....core.sqlite.text import comments
@@ -48,6 +49,11 @@ class Parsed(NamedTuple):
     has_values: bool = False
 
 
+def text_of(sql: Any) -> Any:
+    """Return the text of a statement that was composed with ``psycopg.sql``. Return anything else as it is."""
+    return sql.as_string(None) if hasattr(sql, "as_string") else sql
+
+
 def tuples_among(params: Any) -> tuple[int | str, ...]:
     """Return the keys of the parameters that are tuples. psycopg2 writes such a one as `(a, b)`, for IN."""
     pairs = params.items() if isinstance(params, Mapping) else enumerate(params or ())
@@ -71,9 +77,10 @@ def parse_with(sql: str, params: Any) -> Parsed:
         return Parsed(text, trees, keys)
     # psycopg writes values into the text, so `interval '%s days'` works.
     values = dict(zip(keys, values_of(params, keys), strict=True))
-    if not all(type(values[key]) in {int, float, Decimal} for key in in_strings):
+    if not all(type(values[key]) in {int, float, Decimal, NoneType} for key in in_strings):
         raise invalid("a placeholder stands within quotes")
-    text, keys = numbered(sql, has_parameters=True, written=written | {key: str(values[key]) for key in in_strings})
+    written |= {key: "NULL" if values[key] is None else str(values[key]) for key in in_strings}
+    text, keys = numbered(sql, has_parameters=True, written=written)
     return Parsed(text, _trees(text), keys, has_values=True)
 
 

@@ -115,6 +115,9 @@ class _Write:
         sql = joined("", [self.beginning, sql])
         if "returningList" not in self.tree:
             return Statement(sql)
+        tables = (each["relname"] for kind, each in nodes_of(self.tree["returningList"]) if kind == "RangeVar")
+        if key_of(self.table.name) in map(key_of, tables):  # in SQLite, it would see some of the changes
+            raise unsupported("a subquery of the written table in RETURNING")
         columns, _ = read_columns(self.tree["returningList"], self.scope)
         if len(self.scope.relations) > 1:
             self._refuse_other_tables(len(columns))
