@@ -16,6 +16,7 @@ HEAD = """# Other packages
 These {total} packages were tried: {works} work, {need} need a setting, and {cannot} cannot work.
 Each did its main job on PostgreSQL and in [the PostgreSQL setup](postgresql.md), with integer and with UUID keys,
 and the answers were compared. Those that store keys or SQL were also tried after `raft copy`.
+Those that keep state between requests also began their job on one machine, and went on with it on another.
 
 If a package of yours needs a setting or cannot work, `manage.py check` and `migrate` fail, and say what to do.
 [`raft assess`](moving.md) tells you before you move.
@@ -36,6 +37,7 @@ def _row(package: Package) -> str:
 
 def _section(package: Package, fault: Fault) -> str:
     setups = "" if fault.in_both_setups else " in the PostgreSQL setup"
+    setups += " on a cluster" * fault.only_in_clusters
     lines = f"\n```python\n{fault.lines}\n```\n" if fault.lines else ""
     check = f"The check `{package.check_id}` reports it{setups}."
     return f"\n## {package.name}\n\n{fault.what} {check}\n\n{fault.advice}\n{lines}"

@@ -6,12 +6,15 @@ import json
 import os
 import shutil
 import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from textwrap import dedent
 
 from django_raftsqlite.ops.packages.table import Package
 from tests.django_suite.environment import ROOT, Environment
+from tests.support.ports import free_ports
 from tests.support.postgresql import Postgresql
 from tests.support.projects import block
 
@@ -33,6 +36,15 @@ AUTH_USER_MODEL = "shop.User"
 MIGRATION_MODULES = {{"shop": "shop.migrations"}}
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
 """
+ON_A_MACHINE = """
+import tempfile
+MACHINE = tempfile.tempdir = f"{{BASE_DIR}}/machine-{number}"
+MEDIA_ROOT = f"{{MACHINE}}/media"
+DATABASES["default"]["NAME"] = f"{{MACHINE}}/db.sqlite3"
+DATABASES["default"]["OPTIONS"] |= {{"node": {peers}[{number}], "peers": {peers}, "secret": "s" * 32, "host": False}}
+STORAGES["backups"]["OPTIONS"]["location"] += "/of-the-cluster"
+"""
+"""Makes the project one of two machines, each with its own disk."""
 
 
 class StepFailed(Exception):
@@ -57,7 +69,8 @@ class Bench:
 class Project:
     """A project whose models have ``keys``, which is "integer" or "uuid".
 
-    Its settings are "postgresql", "unadvised" without the check's advice, "advised", and "copying".
+    Its settings are "postgresql", "unadvised" without the check's advice, "advised", and "copying". The
+    machines of its cluster have "machine_0" and "machine_1", and the first also "unadvised_machine".
     """
 
     def __init__(self, package: Package, keys: str, bench: Bench) -> None:
@@ -74,7 +87,7 @@ class Project:
         for name, text in {**self._settings(package, database), **self.trial.files}.items():
             (self.folder / name).parent.mkdir(parents=True, exist_ok=True)
             (self.folder / name).write_text(dedent(text))
-        for name in ("static", "backups"):
+        for name in ("static", "backups", "machine-0", "machine-1"):
             (self.folder / name).mkdir()
 
     def _settings(self, package: Package, database: dict[str, str]) -> dict[str, str]:
@@ -100,6 +113,10 @@ class Project:
                 'SILENCED_SYSTEM_CHECKS = ["raftsqlite.W065"]',
             ],
         }
+        peers = [f"127.0.0.1:{port}" for port in free_ports(2, offsets=[100, 200])]
+        machines = [ON_A_MACHINE.format(number=number, peers=peers) for number in range(2)]
+        modules |= {f"machine_{number}": ["from on_advised import *", each] for number, each in enumerate(machines)}
+        modules["unadvised_machine"] = ["from on_unadvised import *", machines[0]]
         return {f"on_{name}.py": "\n".join(parts) for name, parts in modules.items()}
 
     def run(self, settings: str, *steps: str) -> list[str]:
@@ -107,6 +124,23 @@ class Project:
         answers = self.folder / "answers.json"
         self._run("-m", "tests.packages.steps", answers, *steps, DJANGO_SETTINGS_MODULE=f"on_{settings}")
         return json.loads(answers.read_text())
+
+    @contextmanager
+    def cluster(self) -> Iterator[None]:
+        """Run the nodes of both machines. Raises StepFailed."""
+        with ExitStack() as stack:
+            for number in range(2):
+                node = subprocess.Popen(
+                    [self._python, "-m", "django", "raft", "node", f"--settings=on_machine_{number}"],
+                    cwd=self.folder,
+                    env=self._variables,
+                    stdout=subprocess.DEVNULL,
+                    stderr=subprocess.DEVNULL,
+                )
+                stack.callback(node.wait, TIMEOUT_SECONDS)
+                stack.callback(node.kill)
+            self._run("-m", "django", "raft", "status", "--wait", "60", DJANGO_SETTINGS_MODULE="on_machine_0")
+            yield
 
     def _run(self, *arguments: str | Path, **variables: str) -> None:
         done = subprocess.run(

@@ -27,7 +27,8 @@ def _of_project(package: Package, project: Project, show: Callable[[str], object
     show("\n".join(theirs))
     if not theirs:
         yield "the trial has no answers"
-    if package.fault and package.check_id not in (said := _failure(project, "unadvised", "check_settings")):
+    unadvised = "unadvised_machine" if package.fault and package.fault.only_in_clusters else "unadvised"
+    if package.fault and package.check_id not in (said := _failure(project, unadvised, "check_settings")):
         yield f"without the advice, {package.check_id} is not reported: {said}"
     if package.result is Result.CANNOT_WORK:
         yield from _of_hopeless(project, theirs, show)
@@ -35,6 +36,10 @@ def _of_project(package: Package, project: Project, show: Callable[[str], object
     yield from _differences("here", theirs, project.run("advised", "migrate", "check", "fill", "ask", "recognize"))
     if project.trial.is_copied:
         yield from _differences("after raft copy", theirs, project.run("copying", "copy", "ask"))
+    if project.trial.keeps_state:
+        with project.cluster():
+            project.run("machine_0", "migrate", "fill")
+            yield from _differences("on another machine", theirs, project.run("machine_1", "ask"))
 
 
 def _of_hopeless(project: Project, theirs: list[str], show: Callable[[str], object]) -> Iterator[str]:

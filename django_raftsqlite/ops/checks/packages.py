@@ -10,6 +10,7 @@ from django.core import checks
 from django.db import DEFAULT_DB_ALIAS, router
 
 from ...backend.configuration import Configuration
+from ...core.node.start import members_file
 from ..packages.table import Fault, Package, used
 
 
@@ -22,6 +23,7 @@ def of_project(configurations: Mapping[str, Configuration]) -> Iterator[checks.C
                 alias
                 for alias, each in configurations.items()
                 if (fault.in_both_setups or each.compatibility == "postgresql")
+                and not (fault.only_in_clusters and members_file.is_alone(each.node))
                 and (alias == DEFAULT_DB_ALIAS if routers_fail else _may_use(package, alias))
             ]
             if aliases and not fault.is_mended(aliases):

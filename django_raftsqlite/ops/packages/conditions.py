@@ -10,6 +10,8 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from ... import dbapi
 from ...backend.nodes import aliases_and_mirrors
 
+_LOCAL_CACHES = (".DummyCache", ".FileBasedCache", ".LocMemCache")
+
 
 def never(_aliases: Sequence[str]) -> bool:
     return False
@@ -33,6 +35,15 @@ def dbbackup_has_connector(aliases: Sequence[str]) -> bool:
         for alias in covered.union(aliases)
     )
     return all(each and not each.startswith("dbbackup.") for each in chosen)
+
+
+def imports_are_shared(_aliases: Sequence[str]) -> bool:
+    """Return whether django-import-export keeps its files elsewhere than in one machine's folder or memory."""
+    chosen = getattr(settings, "IMPORT_EXPORT_TMP_STORAGE_CLASS", "TempFolderStorage")
+    name = chosen.rpartition(".")[2] if isinstance(chosen, str) else chosen.__name__
+    if name == "CacheStorage":
+        return not settings.CACHES.get("default", {}).get("BACKEND", "").endswith(_LOCAL_CACHES)
+    return name != "TempFolderStorage"
 
 
 def linter_has_rules(_aliases: Sequence[str]) -> bool:

@@ -10,7 +10,7 @@ from importlib import import_module
 
 from .registry import TRIALS, Trial
 
-TOPICS = "accounts caches fields history monitoring queries sites tasks tools trees"
+TOPICS = "accounts caches content fields history logins monitoring postgresql queries sites tasks tools trees uploads"
 
 
 def all_trials() -> dict[str, Trial]:

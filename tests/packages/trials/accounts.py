@@ -2,7 +2,7 @@
 
 from django.urls import include, path
 
-from .registry import Job, names, output, trial, visitor
+from .registry import Job, keep, kept, names, output, trial, visitor
 
 MODEL_BACKEND = "django.contrib.auth.backends.ModelBackend"
 
@@ -45,6 +45,7 @@ def guardian(shop):
     AUTHENTICATION_BACKENDS = ["allauth.account.auth_backends.AuthenticationBackend"]
     ACCOUNT_LOGIN_METHODS, ACCOUNT_EMAIL_VERIFICATION = {"username", "email"}, "none"
     """,
+    keeps_state=True,
     is_copied=True,
 )
 def allauth(shop):
@@ -64,7 +65,7 @@ def allauth(shop):
     return Job(ask, lambda: sign_up("Émile", "Emile@example.com"))
 
 
-@trial("django-oauth-toolkit", "oauth2_provider", is_copied=True)
+@trial("django-oauth-toolkit", "oauth2_provider", is_copied=True, keeps_state=True)
 def oauth_toolkit(shop):
     def post(page, **form):
         client = visitor(path("o/", include("oauth2_provider.urls")))
@@ -91,7 +92,12 @@ def oauth_toolkit(shop):
     return Job(ask, fill)
 
 
-@trial("djangorestframework-simplejwt", "rest_framework rest_framework_simplejwt.token_blacklist", is_copied=True)
+@trial(
+    "djangorestframework-simplejwt",
+    "rest_framework rest_framework_simplejwt.token_blacklist",
+    is_copied=True,
+    keeps_state=True,
+)
 def simplejwt(shop):
     def fill():
         from rest_framework_simplejwt.tokens import RefreshToken
@@ -120,18 +126,22 @@ def simplejwt(shop):
     AUTHENTICATION_BACKENDS = ["axes.backends.AxesStandaloneBackend", "{MODEL_BACKEND}"]
     AXES_LOCKOUT_PARAMETERS = ["ip_address", "username"]
     """,
+    keeps_state=True,
 )
 def axes(shop):
     def log_in(password):
         return visitor().post("/admin/login/", {"username": "ann", "password": password}).status_code
 
+    def fill():
+        shop.user("ann", is_staff=True)
+        keep(first=log_in("a"))
+
     def ask():
         from axes.models import AccessAttempt
 
-        shop.user("ann", is_staff=True)
-        yield [log_in(password) for password in ("a", "b", "c", "secret")]
+        yield [kept("first"), *(log_in(password) for password in ("b", "c", "secret"))]
         yield list(AccessAttempt.objects.values_list("username", "ip_address", "failures_since_start"))
         output("axes_reset")
         yield log_in("secret")
 
-    return Job(ask)
+    return Job(ask, fill)

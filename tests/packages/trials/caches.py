@@ -101,14 +101,19 @@ def waffle(shop):
     CACHES = {"default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}}
     SILENCED_SYSTEM_CHECKS = ["django_ratelimit.E003"]
     """,
+    keeps_state=True,
 )
 def ratelimit(shop):
-    def ask():
+    def visit(name):
         from django_ratelimit.decorators import ratelimit
 
-        client = visitor(path("limited/", ratelimit(key="user", rate="2/1000d")(lambda request: HttpResponse())))
-        for name in ("ann", "bob"):
-            client.force_login(shop.user(name))
-            yield [client.get("/limited/").status_code for _ in range(3)]
+        limited = ratelimit(group="pages", key="user", rate="2/1000d")(lambda request: HttpResponse())
+        client = visitor(path("limited/", limited))
+        client.force_login(shop.user(name))
+        return client.get("/limited/").status_code
 
-    return Job(ask)
+    def ask():
+        for name in ("ann", "bob"):
+            yield [visit(name) for _ in range(3)]
+
+    return Job(ask, lambda: visit("ann"))

@@ -5,7 +5,7 @@ from decimal import Decimal
 from django.db import models, transaction
 from django.utils import translation
 
-from .registry import Job, names, trial
+from .registry import Job, names, refusal, trial
 
 TRANSLATION = """
 from django.apps import apps
@@ -179,5 +179,75 @@ def solo(shop):
         setup.owner = shop.user("ann")
         setup.save()
         yield Setup.get_solo().owner.username, Setup.objects.count()
+
+    return Job(ask)
+
+
+@trial("django-countries", "django_countries")
+def countries(shop):
+    from django_countries.fields import CountryField
+
+    class Supplier(shop.Named):
+        home = CountryField()
+        markets = CountryField(multiple=True)
+
+    def ask():
+        Supplier.objects.create(name="Alp", home="CH", markets=["DE", "AT"])
+        Supplier.objects.create(name="Kiwi", home="NZ", markets=["AU"])
+        yield names(Supplier.objects.filter(home__icontains="zealand")), Supplier.objects.get(home="CH").home.name
+        yield names(Supplier.objects.filter(markets__contains="AT")), names(Supplier.objects.order_by("-home"))
+
+    return Job(ask)
+
+
+@trial("django-pydantic-field")
+def pydantic_field(shop):
+    from django_pydantic_field import SchemaField
+
+    class Recipe(shop.Named):
+        grams: dict[str, float] = SchemaField(dict[str, float])
+
+    def ask():
+        Recipe.objects.create(name="tea", grams={"water": "250", "leaves": 2.5})
+        yield list(Recipe.objects.get().grams.items())
+        yield [Recipe.objects.filter(grams__leaves__gt=least).count() for least in (2, 10)]
+        yield refusal(lambda: Recipe.objects.create(name="air", grams={"water": "none"}))
+
+    return Job(ask)
+
+
+@trial(
+    "django-tagulous",
+    "django_tagulous",
+    settings="from django_tagulous.checks import SERIALIZATION_MODULES_EXPECTED as SERIALIZATION_MODULES",
+)
+def tagulous(shop):
+    from django_tagulous.models import TagField
+
+    class Dish(shop.Named):
+        tags = TagField()
+
+    def ask():
+        for name, tags in (("soup", "Hot, éasy"), ("tea", "hot, Quick"), ("salad", "Éasy")):
+            Dish.objects.create(name=name, tags=tags)
+        yield list(Dish.tags.tag_model.objects.values_list("name", "count"))
+        yield sorted(names(Dish.objects.filter(tags="HOT")))
+
+    return Job(ask)
+
+
+@trial("django-concurrency")
+def concurrency(shop):
+    from concurrency.fields import AutoIncVersionField
+
+    class Draft(shop.Named):
+        version = AutoIncVersionField()
+
+    def ask():
+        Draft.objects.create(name="first")
+        ours, theirs = Draft.objects.get(), Draft.objects.get()
+        theirs.name = "theirs"
+        theirs.save()
+        yield refusal(ours.save), list(Draft.objects.values_list("name", "version"))
 
     return Job(ask)

@@ -154,3 +154,15 @@ def opentelemetry(shop):
         yield _through_the_wrappers(shop)
 
     return Job(ask, shop.stock)
+
+
+@trial("django-health-check", "health_check")
+def health_check(_shop):
+    def ask():
+        from health_check.views import HealthCheckView
+
+        checks = [f"health_check.{name}" for name in ("Cache", "Database", "Storage")]
+        answer = visitor(path("health/", HealthCheckView.as_view(checks=checks))).get("/health/?format=json")
+        yield answer.status_code, list(answer.json().values())
+
+    return Job(ask)

@@ -1,11 +1,14 @@
 """Packages that build queries, or show and import rows."""
 
+from uuid import UUID
+
+from django.core.files.base import ContentFile
 from django.db import models
 from django.urls import path
 
 from tests.support.projects import block
 
-from .registry import Job, names, refusal, trial, visitor
+from .registry import Job, keep, kept, names, refusal, trial, visitor
 
 
 @trial("djangorestframework", "rest_framework")
@@ -108,12 +111,29 @@ def cte(shop):
     return Job(ask, shop.stock)
 
 
-@trial("django-import-export", "import_export")
+@trial("django-import-export", "import_export", keeps_state=True)
 def import_export(shop):
+    def staff():
+        from django.contrib import admin
+        from import_export.admin import ImportExportModelAdmin
+
+        site = admin.AdminSite("imports")
+        site.register(shop.Item, ImportExportModelAdmin)
+        client = visitor(path("imports/", site.urls))
+        client.force_login(shop.user("ann", is_staff=True, is_superuser=True))
+        return client
+
+    def fill():
+        shop.stock()
+        key = UUID(int=77) if shop.HAS_UUIDS else 77
+        form = {"format": 0, "resource": 0, "import_file": ContentFile(f"id,name\n{key},kettle\n", "items.csv")}
+        keep(form=staff().post("/imports/shop/item/import/", form).context_data["confirm_form"].initial)
+
     def ask():
         from import_export.resources import modelresource_factory
         from tablib import Dataset
 
+        yield staff().post("/imports/shop/item/process_import/", kept("form")).status_code, shop.item("kettle").name
         resource = modelresource_factory(shop.Item)()
         rows = Dataset((str(shop.item("apple").pk), "Apple", "3.5"), headers=["id", "name", "price"])
         for dry_run in (True, False):
@@ -125,7 +145,7 @@ def import_export(shop):
         yield resource.import_data(rows).has_errors()
         yield resource.export(shop.Item.objects.order_by("name"), export_fields=["name", "price"]).csv
 
-    return Job(ask, shop.stock)
+    return Job(ask, fill)
 
 
 @trial(
@@ -164,3 +184,35 @@ def sql_explorer(shop):
         yield bool(refusal(query.execute_query_only)) or query.execute_query_only().data == [[1.5]]
 
     return Job(ask, fill)
+
+
+@trial("django-sql-utils")
+def sql_utils(shop):
+    from sql_util.utils import Exists, SubqueryCount, SubquerySum
+
+    class Sale(shop.Keyed):
+        item = models.ForeignKey(shop.Item, models.CASCADE)
+        paid = models.DecimalField(max_digits=8, decimal_places=2)
+
+    def ask():
+        for paid in ("0.10", "0.20"):
+            Sale.objects.create(item=shop.item("Éclair"), paid=paid)
+        sums = {"sales": SubqueryCount("sale"), "paid": SubquerySum("sale__paid"), "is_sold": Exists("sale")}
+        yield list(shop.Item.objects.annotate(**sums).order_by("name").values_list("name", *sums))
+
+    return Job(ask, shop.stock)
+
+
+@trial("django-bulk-update")
+def bulk_update(shop):
+    from django_bulk_update.helper import bulk_update
+
+    def ask():
+        items = list(shop.Item.objects.order_by("name"))
+        for each in items:
+            each.name = each.name.upper()
+            each.price = each.price and each.price * 3
+        yield bulk_update(items, update_fields=["name", "price"])
+        yield list(shop.Item.objects.order_by("price").values_list("name", "price"))
+
+    return Job(ask, shop.stock)

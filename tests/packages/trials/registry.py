@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import io
+import json
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from importlib import import_module
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from django.conf import settings
@@ -28,6 +30,7 @@ class Trial:
     - ``apps`` and ``settings`` are added for both databases, and ``on_postgresql`` only there.
     - ``files`` are written into the project.
     - ``is_copied`` also fills on PostgreSQL, and asks here after ``raft copy``.
+    - ``keeps_state`` also fills on one machine of a cluster, and asks on another, which has its own disk.
     - ``apart`` installs the release in its own folder, with the releases ``beside`` it.
     """
 
@@ -37,6 +40,7 @@ class Trial:
     on_postgresql: str = ""
     files: dict[str, str] = field(default_factory=dict)
     is_copied: bool = False
+    keeps_state: bool = False
     apart: bool = False
     beside: tuple[str, ...] = ()
 
@@ -87,3 +91,23 @@ def visitor(*patterns: Any) -> Any:
     import_module(settings.ROOT_URLCONF).urlpatterns[:0] = patterns
     clear_url_caches()
     return Client(SERVER_NAME="localhost")
+
+
+def keep(**values: object) -> None:
+    """Note what a visitor takes from ``fill`` to ``ask``, such as a cookie. They may run on different machines."""
+    Path("visitor.json").write_text(json.dumps(values))
+
+
+def kept(name: str) -> Any:
+    return json.loads(Path("visitor.json").read_text())[name]
+
+
+def cookies_of(client: Any) -> dict[str, str]:
+    return {name: cookie.value for name, cookie in client.cookies.items()}
+
+
+def returning_visitor(*patterns: Any) -> Any:
+    """Return a client with the ``cookies`` that were kept."""
+    client = visitor(*patterns)
+    client.cookies.load(kept("cookies"))
+    return client

@@ -4,7 +4,7 @@ from datetime import timedelta
 
 from django.utils import timezone
 
-from .registry import Job, run_tasks, trial
+from .registry import Job, output, run_tasks, trial
 
 WORK = """
 from trials.models import Item
@@ -177,3 +177,60 @@ def huey(shop):
 )
 def huey_django_orm(shop):
     return _huey_job(shop)
+
+
+@trial(
+    "django-post-office",
+    "post_office",
+    settings='POST_OFFICE = {"BACKENDS": {"default": "django.core.mail.backends.locmem.EmailBackend"}}',
+    keeps_state=True,
+)
+def post_office(_shop):
+    def fill():
+        from django.core.files.base import ContentFile
+        from post_office import mail
+
+        bill = {"bill.txt": ContentFile(b"9.90")}
+        mail.send("ann@example.com", "shop@example.com", subject="Bill", attachments=bill)
+        mail.send("bob@example.com", "shop@example.com", subject="Later", scheduled_time="2999-01-01T00:00Z")
+
+    def ask():
+        from django.core import mail
+        from post_office.models import Email
+
+        output("send_queued_mail")
+        yield [(each.subject, [file[1] for file in each.attachments]) for each in mail.outbox]
+        yield list(Email.objects.order_by("subject").values_list("subject", "status"))
+
+    return Job(ask, fill)
+
+
+@trial("django-apscheduler", "django_apscheduler", keeps_state=True)
+def apscheduler(_shop):
+    def paused():
+        from apscheduler.schedulers.background import BackgroundScheduler
+        from django_apscheduler.jobstores import DjangoJobStore
+
+        scheduler = BackgroundScheduler(jobstores={"default": DjangoJobStore()}, timezone="UTC")
+        scheduler.start(paused=True)
+        return scheduler
+
+    def fill():
+        scheduler = paused()
+        for name, year in (("later", 2999), ("due", 2020)):
+            scheduler.add_job("os:getpid", "date", run_date=f"{year}-01-01", id=name, misfire_grace_time=None)
+        scheduler.shutdown()
+
+    def ask():
+        from threading import Event
+
+        from apscheduler.events import EVENT_JOB_EXECUTED
+
+        scheduler, has_run = paused(), Event()
+        yield [each.id for each in scheduler.get_jobs()]
+        scheduler.add_listener(lambda _event: has_run.set(), EVENT_JOB_EXECUTED)
+        scheduler.resume()
+        yield has_run.wait(60), [each.id for each in scheduler.get_jobs()]
+        scheduler.shutdown()
+
+    return Job(ask, fill)

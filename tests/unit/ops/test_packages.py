@@ -18,6 +18,7 @@ from django.db.models import CharField, UUIDField
 from django.test import override_settings
 
 from django_raftsqlite import dbapi
+from django_raftsqlite.core.node.api import NodeConfig
 from django_raftsqlite.ops.checks import packages
 from django_raftsqlite.ops.copying import watson
 from django_raftsqlite.ops.copying.engines import Postgresql, Sqlite
@@ -29,8 +30,9 @@ from tests.support.pages import DOCS
 from tests.support.sites import Site
 
 ROWS = {each.name: each for each in PACKAGES}
-POSTGRESQL: Any = SimpleNamespace(compatibility="postgresql")
-SQLITE: Any = SimpleNamespace(compatibility="sqlite")
+IN_A_CLUSTER = NodeConfig(Path("/nowhere/db.sqlite3"), "127.0.0.1:1", ("127.0.0.1:1", "127.0.0.1:2"))
+POSTGRESQL: Any = SimpleNamespace(compatibility="postgresql", node=IN_A_CLUSTER)
+SQLITE: Any = SimpleNamespace(compatibility="sqlite", node=IN_A_CLUSTER)
 FAULTY = [each for each in PACKAGES if each.fault]
 # These need more than a setting's value. test_tools.py and `make packages` follow their advice.
 NEED_CODE = ("django-prometheus", "opentelemetry-instrumentation-psycopg")
@@ -84,6 +86,17 @@ def test_no_search_backend_of_wagtail_may_guess(guessing: str, monkeypatch: Any)
     for backends, count in (({"default": server}, 0), ({"default": server, "spare": {"BACKEND": guessing}}, 1)):
         with override_settings(WAGTAILSEARCH_BACKENDS=backends):
             assert len(reported(ROWS["wagtail"], monkeypatch, default=POSTGRESQL)) == count
+
+
+def test_only_a_cluster_must_keep_its_imports_in_a_shared_place(monkeypatch: Any) -> None:
+    alone = SimpleNamespace(compatibility="sqlite", node=NodeConfig(IN_A_CLUSTER.name, "localhost", ("localhost",)))
+    assert reported(ROWS["django-import-export"], monkeypatch, default=alone) == []
+    in_memory = {"default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}}
+    for name, is_shared in (("TempFolderStorage", False), ("CacheStorage", False), ("MediaStorage", True)):
+        with override_settings(
+            IMPORT_EXPORT_TMP_STORAGE_CLASS=f"import_export.tmp_storages.{name}", CACHES=in_memory
+        ):
+            assert conditions.imports_are_shared(["default"]) == is_shared
 
 
 def test_each_alias_that_dbbackup_covers_needs_the_connector(monkeypatch: Any) -> None:
