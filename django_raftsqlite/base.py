@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import lru_cache, partial
 from itertools import chain, count, groupby
 from operator import attrgetter, itemgetter
-from typing import Any
+from typing import Any, TypeVar
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import Error, transaction
@@ -57,6 +57,8 @@ from .ops.validation import DatabaseValidation, register_checks
 __all__ = ["CursorWrapper", "Database", "DatabaseWrapper"]
 
 Database = dbapi
+
+_T = TypeVar("_T")
 
 try:
     require_supported_apsw()
@@ -120,6 +122,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
     _own_editor = DatabaseSchemaEditor
     _has_begun = False  # whether it was atomic() that last turned autocommit off
     _changes_at_begin = 0
+    _only_connects = False  # whether Django itself asks for the connection, and so needs no answer of the cluster
     _configured: tuple[dict[str, Any], Configuration] | None = None  # a copy of the settings, and what they say
 
     def __init__(self, settings_dict: dict[str, Any], alias: str = "default") -> None:
@@ -161,18 +164,48 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         return configure(self.alias, self.settings_dict).transaction_mode
 
     def _notice_fork(self) -> None:
-        # Not in ensure_connection(): tests replace that method of Django's base class, and call the original.
         if forking.inherited():
             with self.wrap_database_errors:
                 forking.notice()
 
     def _cursor(self, name: str | None = None) -> Any:
         self._notice_fork()
-        return super()._cursor(name)  # type: ignore[misc]  # the stubs lack it
+        return self._without_cluster(super()._cursor, name)  # type: ignore[misc]  # the stubs lack it
 
     def get_autocommit(self) -> bool:
         self._notice_fork()
-        return super().get_autocommit()
+        return self._without_cluster(super().get_autocommit)
+
+    def _without_cluster(self, method: Callable[..., _T], *arguments: Any) -> _T:
+        """Call a method of Django's, in which a connection is there and usable as soon as it is open.
+
+        Django asks before each statement and each request. Not all of those need a majority, and none may wait twice.
+        """
+        before = self._only_connects
+        try:
+            self._only_connects = True
+            return method(*arguments)
+        finally:
+            self._only_connects = before
+
+    def ensure_open(self) -> None:
+        """Open the connection if necessary, whether or not the cluster answers."""
+        self._without_cluster(self.ensure_connection)
+
+    def ensure_connection(self) -> None:
+        """Connect, and wait until a query can work at the present read level. Raises what that query would."""
+        super().ensure_connection()
+        if not self._only_connects:
+            self._notice_fork()
+            with self.wrap_database_errors:
+                self.connection.await_readable()
+
+    def close_if_health_check_failed(self) -> None:
+        if self.health_check_enabled:
+            self._without_cluster(super().close_if_health_check_failed)
+
+    def close_if_unusable_or_obsolete(self) -> None:
+        self._without_cluster(super().close_if_unusable_or_obsolete)
 
     def get_connection_params(self) -> dict[str, Any]:
         # Sentry calls this for each query. A new connection reads the settings and the secrets' files again.
@@ -280,18 +313,18 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
             if ends_block and driver is not None and driver.in_transaction:
                 # The COMMIT or ROLLBACK of atomic() was interrupted before it began. The driver would now commit.
                 self.rollback()
-            super().set_autocommit(autocommit, force_begin_transaction_with_broken_autocommit)
+            self._without_cluster(super().set_autocommit, autocommit, force_begin_transaction_with_broken_autocommit)
         except BaseException as error:
             if ends_block and not self.autocommit and is_interruption(error):
                 self.rollback()
-                super().set_autocommit(autocommit)
+                self._without_cluster(super().set_autocommit, autocommit)
             raise
 
     def _end_by_hand(self) -> None:
         """Turn autocommit on again outside ``atomic()``. The driver commits what is open."""
         if self._has_manual_writes():
             raise ProgrammingError("A transaction is open: call commit() or rollback() before set_autocommit(True).")
-        super().set_autocommit(True)
+        self._without_cluster(super().set_autocommit, True)
         self._send_outbox()
 
     def _has_manual_writes(self) -> bool:
@@ -316,7 +349,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
             self.outbox.send_in_doubt()
             raise
         except DatabaseError:
-            if not (self.is_usable() and self.connection.in_transaction):
+            if not (self.is_open() and self.connection.in_transaction):
                 self.outbox.roll_back()
             raise
         except BaseException:
@@ -379,9 +412,20 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
             if not self.connection.lost:
                 raise
 
-    def is_usable(self) -> bool:
+    def is_open(self) -> bool:
         """Return False only for a closed connection, or one inherited by a fork. Cluster errors do not break one."""
         return self.connection is not None and self.connection.unusable is None
+
+    def is_usable(self) -> bool:
+        """Return whether a query can work at the present read level. This may wait as long as the query would."""
+        if not self.is_open():
+            return False
+        try:
+            if not self._only_connects:
+                self.connection.await_readable()
+        except dbapi.Error:
+            return False
+        return True
 
     def is_in_memory_db(self) -> bool:
         return False

@@ -19,7 +19,7 @@ def enter(request: HttpRequest, name: str) -> HttpResponse:
 
 def totals(_request: HttpRequest) -> HttpResponse:
     """Return the seconds and the number of this node's turns with the write lease, and the length of its log."""
-    connection.ensure_connection()
+    connection.cursor().close()
     node = connection.connection.node
     held = node_figures()["histograms"]["lease_held"]
     return JsonResponse([held["sum"], sum(held["counts"]), node.status()["applied_index"]], safe=False)
@@ -27,7 +27,7 @@ def totals(_request: HttpRequest) -> HttpResponse:
 
 def role(_request: HttpRequest) -> HttpResponse:
     """Return this node's role."""
-    connection.ensure_connection()
+    connection.cursor().close()
     return JsonResponse(connection.connection.node.status()["role"], safe=False)
 
 

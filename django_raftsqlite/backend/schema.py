@@ -81,7 +81,7 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
             )
         if self.collect_sql:
             return super().__enter__()
-        self.connection.ensure_connection()
+        self.connection.ensure_open()
         with self.connection.wrap_database_errors:
             self.written = WrittenTables(self.connection.connection)
         try:

@@ -145,7 +145,7 @@ class Client:
             waits = {each.owner.thread: [b.owner.thread for b in manager.queues.blockers(each)] for each in holders}
             return waits if manager.term and len(waits) == len(holders) and not manager.revoked else None
 
-        connection.ensure_connection()
+        connection.cursor().close()
         return ask_manager(connection.connection.node.backend(), graph)
 
     def locks_of_waiters(self, asker: str) -> list[str]:
@@ -160,7 +160,7 @@ class Client:
             tables = (each for other in others if other.call or other.retained for each in other.held.items())
             return [(table, *lock) for table, locks in tables for lock in locks.items()]
 
-        connection.ensure_connection()
+        connection.cursor().close()
         locks = ask_manager(connection.connection.node.backend(), held)
         return [
             f"SELECT FROM {table} WHERE label IN ({self.query(_LABELS.format(table, ', '.join(keys)))}) "

@@ -144,7 +144,7 @@ def main() -> None:
 
     urlpatterns.append(path("<verb>", view))
     for alias in sys.argv[2:]:
-        connections[alias].ensure_connection()
+        connections[alias].cursor().close()
     names = {**globals(), "cache": cache, "caches": caches, "node_status": node_status, "atomic": transaction.atomic}
     names["reads"] = reads
     for line in sys.stdin:

@@ -89,7 +89,7 @@ def heard(group: str) -> dict[str, Any]:
 
 
 def open_node() -> None:
-    connection.ensure_connection()
+    connection.cursor().close()
 
 
 def finish() -> None:

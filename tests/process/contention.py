@@ -20,7 +20,7 @@ def contend(names: list[str], rounds: int, *, locked: bool) -> dict[str, int]:
 
     def work(name: str) -> None:
         try:
-            connection.ensure_connection()
+            connection.cursor().close()
             together.wait(60)
             for _ in range(rounds):
                 outcome = _add_one(name, locked=locked)

@@ -141,7 +141,7 @@ class Histories:
             return True
         name = self._recorder.invoke(text.split(".")[1], [], how="connect")
         try:
-            connections[alias].ensure_connection()
+            connections[alias].cursor().close()
         except OperationalError as error:
             self._recorder.complete(name, "failed", detail=f"no connection: {error}")
             self._pause(PAUSE_AFTER_FAILURE)

@@ -48,7 +48,7 @@ class Operator:
             site = RunningStore(self.folder / f"machine{machine}", directory(self.folder / "kept"), settings)
             self.sites[machine] = self.stacks[machine].enter_context(site)
         for machine in machines:
-            self.sites[machine]("connection.ensure_connection()")
+            self.sites[machine]("connection.cursor().close()")
         for machine in machines:
             self.sites[machine].raft("status --wait 120")
 

@@ -55,7 +55,7 @@ def stop(number, frame):
 stopping = []
 signal.signal(signal.SIGTERM, signal.SIG_IGN if "stubborn" in sys.argv else stop)
 for connection in connections.all():
-    connection.ensure_connection()
+    connection.cursor().close()
 worker = subprocess.Popen(["sleep", "600"])
 print("web", "old", os.getpid(), worker.pid)
 while not stopping:

@@ -41,7 +41,7 @@ _enough_saved = threading.Event()
 def open_node() -> None:
     """Open the node of each database, and host it if no other process does."""
     for each in connections.all():
-        each.ensure_connection()
+        each.cursor().close()
 
 
 def status() -> dict[str, Any]:
@@ -260,7 +260,7 @@ def sabotage_leases() -> None:
 
 def reads_by_lease() -> int:
     """Return how many reads a read lease has answered under the node's present host."""
-    connection.ensure_connection()
+    connection.cursor().close()
     return int(connection.connection.node.figures()["counters"]["current_by_lease"])
 
 

@@ -39,7 +39,10 @@ def require_node(connection: Any) -> None:
 def connected(connection: Any) -> Any:
     """Return the driver's connection behind a Django connection, connecting if necessary, as after a fork."""
     forking.notice()
-    connection.ensure_connection()
+    if has_node(connection):
+        connection.ensure_open()
+    else:
+        connection.ensure_connection()
     return connection.connection
 
 
@@ -59,7 +62,7 @@ def committing_connections() -> list[Any]:
     return [
         each
         for each in connections.all(initialized_only=True)
-        if has_node(each) and each.is_usable() and not (each.autocommit or begun_by_test_case(each.atomic_blocks))
+        if has_node(each) and each.is_open() and not (each.autocommit or begun_by_test_case(each.atomic_blocks))
     ]
 
 

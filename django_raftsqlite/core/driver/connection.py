@@ -248,6 +248,12 @@ class Connection:
         session = None if self._executor.transaction is None else self._executor.transaction.session
         return None if session is None else session.claim
 
+    def await_readable(self) -> None:
+        """Wait until a SELECT can run at the present read level, and raise what it would. No transaction notices."""
+        with self.lock:
+            self.check()
+            self._executor.await_readable()
+
     def keep_turn(self) -> None:
         """Make the open transaction, if any, take the write lock at the next statement and keep it to the end.
 

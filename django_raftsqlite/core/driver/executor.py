@@ -819,6 +819,15 @@ class Executor:
                     raise
         return adapt_all(parameters) or None
 
+    @interruptible
+    def await_readable(self) -> None:
+        """Wait for the read level, unless the open transaction already has the state that it reads."""
+        transaction = self.transaction
+        is_serializable = transaction is not None and transaction.policy.checks_reads
+        if not (is_serializable and (self._opened.is_writing or self._opened.base is not None)):
+            self._readers.current()
+            self._freshen()
+
     def _freshen(self, *, barrier: bool = True) -> bool:
         """Wait for the read level. A transaction that locks rows must find every acknowledged row.
 

@@ -261,7 +261,7 @@ def test_a_machine_that_lost_its_disk_swallows_neither_a_logout_nor_a_deletion(t
         with pytest.raises(errors.Unavailable):
             cache.get("price")
         connection = connections["cache"]
-        connection.ensure_connection()
+        connection.cursor().close()
         with pytest.raises(OperationalError, match="never caught up"):
             connection.cursor().execute("SELECT count(*) FROM raftsqlite_cache")
 
