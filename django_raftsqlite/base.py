@@ -29,7 +29,7 @@ from .backend.configuration.following import complete
 from .backend.consistency import AliasUsage
 from .backend.creation import DatabaseCreation
 from .backend.features import DatabaseFeatures
-from .backend.gateway.connections import begun_by_test_case
+from .backend.gateway.connections import begun_by_test_case, only_test_case_blocks
 from .backend.gateway.outbox import Outbox
 from .backend.introspection import DatabaseIntrospection
 from .backend.locking_subqueries import locks_in_subquery, unsupported, with_locked_rows
@@ -243,6 +243,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
             connection.relax_immediate()
         # A write that passed a TestCase's transaction would outlast the test's rollback.
         connection.keep_turn_while(partial(begun_by_test_case, self.atomic_blocks))
+        connection.imitate_commits_when(partial(only_test_case_blocks, self.atomic_blocks))
         setup = ["PRAGMA foreign_keys = ON", *configuration.init_commands]
         try:
             if _has_content(configuration.node):

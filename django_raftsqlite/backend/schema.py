@@ -16,6 +16,7 @@ from django.db.backends.utils import strip_quotes
 from django.db.models import DecimalField, OrderBy
 
 from ..core.common.properties import cached_property
+from .gateway.connections import connected
 from .migrating.advice import advice_for
 from .migrating.declarations import require_fields
 from .migrating.dropping import drop_references, drop_views, dropping_columns
@@ -81,7 +82,7 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
             )
         if self.collect_sql:
             return super().__enter__()
-        self.connection.ensure_open()
+        connected(self.connection)
         with self.connection.wrap_database_errors:
             self.written = WrittenTables(self.connection.connection)
         try:

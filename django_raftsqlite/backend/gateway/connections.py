@@ -57,11 +57,17 @@ def begun_by_test_case(blocks: list[Any]) -> bool:
     return any(getattr(block, "_from_testcase", False) for block in blocks[:1])
 
 
+def only_test_case_blocks(blocks: list[Any]) -> bool:
+    """Return whether a connection has ``atomic_blocks``, and a TestCase has opened them all."""
+    return bool(blocks) and all(getattr(block, "_from_testcase", False) for block in blocks)
+
+
 def committing_connections() -> list[Any]:
     """Return the caller's connections whose open transaction can commit: not a TestCase's, or a parent process's."""
+    opened: list[Any] = list(connections.all(initialized_only=True))
     return [
         each
-        for each in connections.all(initialized_only=True)
+        for each in opened
         if has_node(each) and each.is_open() and not (each.autocommit or begun_by_test_case(each.atomic_blocks))
     ]
 
@@ -93,8 +99,7 @@ def send_after_commit(connection: Any, write: Callable[[], object], *, timeout: 
 
 def in_test_transaction(connection: Any) -> bool:
     """Return whether the only open transaction is a TestCase's, which does not end before the test does."""
-    blocks = connection.atomic_blocks
-    return bool(blocks) and all(getattr(block, "_from_testcase", False) for block in blocks)
+    return only_test_case_blocks(connection.atomic_blocks)
 
 
 def in_own_transaction(connection: Any) -> bool:

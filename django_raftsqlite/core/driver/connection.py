@@ -270,6 +270,10 @@ class Connection:
         """
         self._executor.must_stay = condition
 
+    def imitate_commits_when(self, condition: Callable[[], bool]) -> None:
+        """Count a test's rows as committed whenever ``condition()`` says that only the test's transaction is open."""
+        self._executor.is_between_blocks = condition
+
     @property
     def has_read(self) -> bool:
         """Whether a transaction is open and has read."""

@@ -48,7 +48,7 @@ from .functions.capabilities import (
 from .functions.local import Functions
 from .literals import MAX_PARAMETERS, with_literals
 from .locking.owner import RowLocked
-from .provisional_rowids import refuse_last_rowid, refuse_new_rowids
+from .provisional_rowids import forget_committed_rowids, refuse_last_rowid, refuse_new_rowids
 from .read_committed.transaction import ReadCommittedTransaction
 from .reading import Answer, Reader, Readers, bind, moment
 from .script import Read
@@ -102,6 +102,7 @@ class Executor:
         self.write_observers: list[Callable[[str], object]] = []
         self.fences: Sequence[Fence] = ()
         self.must_stay: Callable[[], bool] = lambda: False
+        self.is_between_blocks: Callable[[], bool] = lambda: False
         self.counting = Counting()
         self._node = node
         self._readers = readers
@@ -207,6 +208,7 @@ class Executor:
             transaction.deadline.restart()
             if classified.kind is not Kind.ROLLBACK:
                 transaction.check()
+            forget_committed_rowids(transaction, self.is_between_blocks)
             refuse_new_rowids(self._readers, transaction, sql, classified)
             if classified.kind is Kind.READ:
                 return self._read_in(transaction, sql, parameters, classified)
@@ -649,6 +651,8 @@ class Executor:
             raise NotSupportedError(
                 "Temporary and attached tables exist on this connection only; they cannot be written in a"
                 " transaction that has written to the database, or within a savepoint."
+                + " A TestCase is such a transaction: use a TransactionTestCase."
+                * self.must_stay()
             )
         return transaction.reader or self._open_snapshot(transaction)
 

@@ -5,6 +5,8 @@ At read committed, COMMIT inserts a row by its values. So SQLite chooses a rowid
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import apsw
 
 from ..sqlite.sql.classify import Classified, counters_called
@@ -26,6 +28,12 @@ def refuse_last_rowid(readers: Readers, sql: str, classified: Classified) -> Non
         actions = _actions(readers, sql, classified)
         if "last_insert_rowid" in (counters_called(sql) if actions is None else actions.functions):
             raise provisional_rowid("last_insert_rowid()")
+
+
+def forget_committed_rowids(transaction: Transaction, is_between_blocks: Callable[[], bool]) -> None:
+    """Let a test read the rowids of the rows that would be committed by now outside of a test."""
+    if transaction.provisional_rowids and is_between_blocks():
+        transaction.provisional_rowids.clear()
 
 
 def refuse_new_rowids(readers: Readers, transaction: Transaction, sql: str, classified: Classified) -> None:

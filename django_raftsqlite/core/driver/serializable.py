@@ -35,6 +35,7 @@ from .states import SERIALIZABLE, TransactionState
 from .transaction import Transaction
 from .waiting.deadline import is_outage
 from .waiting.lease_client import not_in_time
+from .waiting.modes import UNDER_WRITE_LOCK
 
 UNSEEN_SECONDS = 0.1
 """The longest time for which a transaction reads locally, without learning whether it still has the write lock."""
@@ -323,6 +324,10 @@ class SerializableTransaction(Transaction):
         self._was_awaited = result.awaited
         if result.lastrowid is not None:
             self.inserted = Inserted(result.lastrowid)
+        if self.policy == UNDER_WRITE_LOCK and result.access_set is not None:  # a test must meet the same refusals
+            self.provisional_rowids.update(result.access_set.provisional)
+            if self.inserted is not None:
+                self.inserted.is_provisional = result.access_set.hides_rowid
         if writes:
             expected = statement._replace(expect=result_digest(0, result))
             self._record_write(Step(expected, self.inserted, undone=undone, columns=result.columns), result)
