@@ -67,7 +67,7 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
         *(KeepingRowids, Converting),
     )
     """What takes part in each rebuild, from the outermost to the innermost."""
-    _runs_own_sql = False
+    runs_own_sql = False
     _rebuild: Rebuild | None = None
     _missing_companions: list[Companion] | None = None
     """What was missing before the first statement, or None until that runs."""
@@ -154,18 +154,18 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
             return
         if self._missing_companions is None and not self.collect_sql:
             self._missing_companions = missing_companions(self)
-        is_own = self._runs_own_sql or isinstance(sql, Statement)
+        is_own = self.runs_own_sql or isinstance(sql, Statement)
         with running_own(self.connection, str(sql)) if is_own else nullcontext():
             super().execute(sql, params)
 
     @contextmanager
     def own_sql(self) -> Iterator[None]:
         """Say that what the block executes is Django's SQL or ours, and not a migration's own."""
-        before, self._runs_own_sql = self._runs_own_sql, True
+        before, self.runs_own_sql = self.runs_own_sql, True
         try:
             yield
         finally:
-            self._runs_own_sql = before
+            self.runs_own_sql = before
 
     def update_derived_indexes(self) -> None:
         """Make the inverted indexes and those of the collation follow this editor's changes."""

@@ -32,7 +32,7 @@ class Migration(migrations.Migration):
 STEPS = [
     'migrations.CreateModel("Page", [("id", models.AutoField(primary_key=True))])',
     'migrations.RunSQL("CREATE INDEX by_id ON shop_page USING hash (id)"), migrations.RunPython(reach_out)',
-    'migrations.RunSQL("UPDATE shop_page SET id = id::int")',
+    'migrations.RunSQL("UPDATE shop_page SET id = id::oid")',
     'migrations.RunSQL("DROP INDEX by_id")',
 ]
 

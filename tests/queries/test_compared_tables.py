@@ -223,7 +223,10 @@ def test_a_changed_primary_key_is_mended(state: ProjectState, changes: list[Any]
     mend(state, compared(state, operations))
     assert compared(state, operations).differences == []
     assert state.apps.get_model("queries", "Row").objects.create(code="c", log_id=1).pk
-    assert sql("SELECT 0 + id, code FROM queries_row WHERE code < 'c' ORDER BY code") == [(1, "a"), (2, "b")]
+    assert sql("SELECT 0 + id, code FROM queries_row WHERE code < 'c' ORDER BY code /* sqlite */") == [
+        (1, "a"),
+        (2, "b"),
+    ]
 
 
 @pytest.mark.parametrize(

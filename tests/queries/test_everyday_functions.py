@@ -221,8 +221,8 @@ def test_sqlites_own_jsonb_set_stays(databases: Any, samples: Any) -> None:
 @pytest.mark.parametrize(
     ("sql", "error", "words"),
     [
-        ("split_part('a', ',')", ProgrammingError, r"split_part\(\) takes 3 arguments, not 2"),
-        ("date_trunc('fortnight', '2020-01-01')", NotSupportedError, "use microsecond, "),
+        ("split_part('a', ',')", ProgrammingError, r"split_part\(unknown, unknown\) does not exist"),
+        ("date_trunc('fortnight', '2020-01-01')", NotSupportedError, "which has century, day, "),
         ("array_cat('[]', '{1,2}')", NotSupportedError, "write it as JSON"),
     ],
 )

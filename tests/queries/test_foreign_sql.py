@@ -1,4 +1,4 @@
-"""A project's expression is refused if its SQL here means something else than on PostgreSQL, and passes otherwise."""
+"""A project's expression means what it means on PostgreSQL, unless it has SQL for SQLite."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 from uuid import UUID
 
 import pytest
-from django.db import NotSupportedError, models
+from django.db import models
 from django.db.models import F, Func, Sum, TextField, Window
 from django.db.models.functions import Cast, Round
 
@@ -61,12 +61,9 @@ class Differs(models.Lookup):
     ],
     ids=str,
 )
-def test_sql_only_for_postgresql_is_refused_wherever_it_stands(databases: Databases, expression: Any) -> None:
+def test_sql_only_for_postgresql_runs_wherever_it_stands(databases: Databases, expression: Any) -> None:
     theirs, ours = _answers(databases, expression)
-    assert theirs.error is None
-    assert isinstance(ours.error, NotSupportedError)
-    assert "as_postgresql() is not supported" in str(ours.error)
-    assert "as_sqlite()" in str(ours.error)
+    assert (ours, ours.error) == (theirs, None)
 
 
 def test_a_class_with_sql_for_both_databases_passes(databases: Databases) -> None:
@@ -77,9 +74,9 @@ def test_a_class_with_sql_for_both_databases_passes(databases: Databases) -> Non
         assert (ours, ours.error) == (theirs, None)
 
 
-def test_the_advice_lets_a_librarys_class_pass(databases: Databases) -> None:
+def test_a_method_for_sqlite_wins_over_one_for_postgresql(databases: Databases) -> None:
     library: Any = type("Library", (Func,), {"function": "ABS", "as_postgresql": Half.as_postgresql})
-    assert "set Library.as_sqlite = Library.as_sql" in str(_answers(databases, library("seats"))[1].error)
+    assert _answers(databases, library("seats"))[1].value == [1, [[1]]]
     library.as_sqlite = library.as_sql
     assert _answers(databases, library("seats"))[1].value == [1, [[3]]]
 
@@ -112,19 +109,6 @@ class HasHyphen(models.Lookup):
         Func("seats", "paid", function="CONCAT", output_field=TextField()),
         Labelled("token"),
         HasHyphen(F("token"), 1),
-    ],
-    ids=str,
-)
-def test_a_template_that_spells_a_value_otherwise_is_refused(databases: Databases, expression: Any) -> None:
-    theirs, ours = _answers(databases, expression)
-    assert theirs.error is None
-    assert isinstance(ours.error, NotSupportedError)
-    assert "Pass Cast(..., TextField())" in str(ours.error)
-
-
-@pytest.mark.parametrize(
-    "expression",
-    [
         _text(Cast("token", TextField()), "'#' || $"),
         _text("token", "REPLACE(CAST($ AS TEXT), '-', '')"),
         _text("whole", "$ || ' EUR'"),
@@ -135,7 +119,7 @@ def test_a_template_that_spells_a_value_otherwise_is_refused(databases: Database
     ],
     ids=str,
 )
-def test_a_template_whose_text_is_right_passes(databases: Databases, expression: Any) -> None:
+def test_a_template_spells_a_value_as_postgresql_does(databases: Databases, expression: Any) -> None:
     theirs, ours = _answers(databases, expression)
     assert (ours, ours.error) == (theirs, None)
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from django.db import Error, IntegrityError, OperationalError, connection, models
+from django.db import Error, IntegrityError, NotSupportedError, ProgrammingError, connection, models
 from django.db import migrations as ops
 from django.db.migrations.state import ProjectState
 from django.test.utils import CaptureQueriesContext
@@ -19,7 +19,7 @@ from .databases import Databases, as_default
 from .migrated_projects import STEPS, project
 from .migrating import WIDEN, applied, columns_now, sql, tables
 
-TRIM = "UPDATE queries_row SET code = trim(LEADING '#' FROM code)"
+REFUSED = "UPDATE queries_row SET code = quote_ident(code)"
 
 
 @pytest.fixture
@@ -39,12 +39,12 @@ def listed(state: ProjectState, monkeypatch: pytest.MonkeyPatch) -> ProjectState
 @pytest.mark.parametrize(
     ("statement", "params"),
     [
-        (TRIM, None),
-        ('-- why\nupdate only public."queries_row" r set code = l.note from queries_log l where l.id = r.id', None),
-        ("DELETE FROM queries_row USING queries_log WHERE queries_log.id = log_id RETURNING code", None),
-        ("WITH l AS (SELECT id::int FROM queries_log FOR UPDATE) UPDATE queries_row SET log_id = l.id FROM l", None),
-        ("DELETE FROM queries_row WHERE id = ANY(%s) AND code <> 'insert'", [[1, 2]]),
-        (f"UPDATE queries_log SET note = 'a;'; {TRIM};", None),
+        (REFUSED, None),
+        ('-- why\nupdate only public."queries_row" r set code = quote_ident(l.note) from queries_log l', None),
+        ("DELETE FROM queries_row USING queries_log l WHERE l.id = log_id RETURNING l.note", None),
+        ("WITH l AS (SELECT id::int FROM queries_log FOR SHARE) UPDATE queries_row SET log_id = l.id FROM l", None),
+        ("DELETE FROM queries_row WHERE id = ANY(%s) AND code SIMILAR TO 'insert'", [[1, 2]]),
+        (f"UPDATE queries_log SET note = 'a;'; {REFUSED};", None),
     ],
 )
 def test_a_refused_change_of_an_empty_table_passes(databases: Databases, caplog, statement: str, params: Any) -> None:
@@ -69,14 +69,14 @@ def test_a_refused_change_of_an_empty_table_passes(databases: Databases, caplog,
 @pytest.mark.parametrize(
     "statements",
     [
-        ["INSERT INTO queries_row (code, log_id) VALUES ('#a', 1)", TRIM],
-        [f"INSERT INTO queries_row (code, log_id) VALUES ('#a', 1); {TRIM}"],
+        ["INSERT INTO queries_row (code, log_id) VALUES ('#a', 1)", REFUSED],
+        [f"INSERT INTO queries_row (code, log_id) VALUES ('#a', 1); {REFUSED}"],
         ["WITH gone AS (DELETE FROM queries_log RETURNING id) UPDATE queries_row SET log_id = gone.id FROM gone"],
         ["WITH r AS (UPDATE queries_row SET code = '' RETURNING id) SELECT id FROM r"],
-        [f"{TRIM}; DELETE FROM queries_log WHERE note::text = ''"],
-        [("UPDATE queries_row SET code = %s::text; DELETE FROM queries_log", ["a"])],
-        ["UPDATE queries_log l SET note = r.code FROM queries_row r"],
-        ["INSERT INTO queries_row (code, log_id) SELECT note::text, id FROM queries_log"],
+        [f"{REFUSED}; DELETE FROM queries_log WHERE note::name = ''"],
+        [("UPDATE queries_row SET code = %s::name; DELETE FROM queries_log", ["a"])],
+        ["UPDATE queries_log l SET note = r.code::name FROM queries_row r"],
+        ["INSERT INTO queries_row (code, log_id) SELECT note::name, id FROM queries_log"],
         ["UPDATE other.queries_row SET code = ''"],
         ["UPDATE queries_none SET code = ''"],
         ["CREATE VIEW nothing_yet AS SELECT * FROM queries_row", "DELETE FROM nothing_yet"],
@@ -89,14 +89,14 @@ def test_what_might_change_rows_fails_and_names_the_option(state: ProjectState, 
 
 
 def test_nothing_is_skipped_outside_of_a_migration(listed: ProjectState) -> None:
-    with pytest.raises(OperationalError), connection.schema_editor() as editor:
-        editor.execute(TRIM)
+    with pytest.raises(NotSupportedError), connection.schema_editor() as editor:
+        editor.execute(REFUSED)
 
 
 def test_nothing_is_skipped_in_a_migration_that_is_not_listed(listed: ProjectState) -> None:
     later = ops.Migration("name_2", "queries")
     later.operations = [ops.RunSQL("CREATE EXTENSION citext")]
-    with pytest.raises(OperationalError), connection.schema_editor() as editor:
+    with pytest.raises(ProgrammingError), connection.schema_editor() as editor:
         later.apply(listed, editor)
 
 
@@ -105,18 +105,16 @@ SCRIPT = {
     "trigger": "CREATE CONSTRAINT TRIGGER t AFTER UPDATE ON queries_row FOR EACH ROW EXECUTE FUNCTION f()",
     "index": "CREATE INDEX CONCURRENTLY i ON queries_row USING gin (code gin_trgm_ops)",
     "constraint": "CREATE UNIQUE INDEX u ON queries_row USING btree (code)",
-    "rows": "UPDATE queries_log SET note = note::text",
+    "rows": "UPDATE queries_log SET note = note::name",
     "view": "CREATE VIEW v AS SELECT pg_backend_pid()",
     "table": "ALTER TABLE queries_row ALTER code TYPE text",
-    "query": "WITH a AS (SELECT 1::int) SELECT * FROM a",
+    "query": "WITH a AS (SELECT 1::oid) SELECT * FROM a",
     "other": "DO $body$ BEGIN DELETE FROM queries_log; END $body$",
 }
 
 
 @pytest.mark.parametrize("at_once", [True, False])
-def test_a_listed_migration_runs_all_that_sqlite_understands_and_names_the_rest(
-    listed, caplog, at_once: bool
-) -> None:
+def test_a_listed_migration_runs_all_that_is_supported_and_names_the_rest(listed, caplog, at_once: bool) -> None:
     script = ";\n".join([*SCRIPT.values(), "ALTER TABLE queries_row ADD more integer;"])
     applied(listed, ops.RunSQL([script] if at_once else script))
     assert "more" in columns_now() and sql("SELECT note FROM queries_log") == [("first",)]
@@ -127,12 +125,22 @@ def test_a_listed_migration_runs_all_that_sqlite_understands_and_names_the_rest(
 def test_a_skipped_query_returns_no_rows(listed: ProjectState) -> None:
     def read(apps: Any, _: Any) -> None:
         logs = apps.get_model("queries", "Log").objects
-        query = "SELECT * FROM queries_log WHERE note::text <> ''"
-        found.extend([sql(query), list(logs.raw(query)), list(logs.extra(where=["note::text <> ''"]))])
+        query = "SELECT * FROM queries_log WHERE note::name <> ''"
+        found.extend([sql(query), list(logs.raw(query)), list(logs.extra(where=["note::name <> ''"]))])
 
     found: list[Any] = []
     applied(listed, ops.RunPython(read))
     assert found == [[], [], []]
+
+
+def test_the_orms_update_with_refused_sql_passes_only_while_its_table_is_empty(state: ProjectState) -> None:
+    def update(model: str, field: str) -> ops.RunPython:
+        quoted = models.Func(field, function="quote_ident")
+        return ops.RunPython(lambda apps, _: apps.get_model("queries", model).objects.update(**{field: quoted}))
+
+    applied(state, update("Row", "code"))
+    with pytest.raises(NotSupportedError, match="quote_ident"):
+        applied(state, update("Log", "note"))
 
 
 def test_a_skipped_statement_replaces_no_kept_index(listed: ProjectState) -> None:
@@ -155,7 +163,7 @@ def test_no_step_of_a_rebuild_is_skipped(listed: ProjectState) -> None:
         editor.add_field(log, field)
 
     text = models.TextField()
-    with pytest.raises(OperationalError, match="md9"):
+    with pytest.raises(ProgrammingError, match="md9"):
         applied(listed, ops.RunPython(rebuild))
     assert sql("SELECT note FROM queries_log") == [("first",)]
 

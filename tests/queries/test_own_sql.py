@@ -1,4 +1,4 @@
-"""The compilers and expressions of libraries and projects get PostgreSQL's answers, an error or a warning."""
+"""The compilers and expressions of libraries and projects get PostgreSQL's answers, or an error."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from decimal import Decimal as D
 from uuid import UUID
 
 import pytest
-from django.db import DatabaseError, connection, connections, models
+from django.db import connection, connections, models
 from django.db.models import Avg, F, Func, OuterRef, Subquery, Sum, Value
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Cast, Coalesce, Greatest
@@ -145,10 +145,10 @@ RAW = RawSQL("facts - %s", ["old"], models.JSONField())
     ],
 )
 def test_removing_a_key_never_turns_a_document_into_a_number(databases, expression):
-    theirs, ours = databases.answers(lambda: articles().update(facts=expression), Article)
-    assert theirs.value == 4
-    assert isinstance(ours.error, DatabaseError)
-    assert " - " in str(ours.error)
+    def ask():
+        return articles().update(facts=expression), Article.objects.order_by("id").values_list("facts")
+
+    assert databases.same(ask, Article).value[0] == 4
 
 
 def test_sqlites_own_json_functions_may_subtract(databases):
@@ -159,14 +159,12 @@ def test_sqlites_own_json_functions_may_subtract(databases):
     assert databases.answers(ask, Article)[1].value == {"width": 0}
 
 
-def test_sql_that_may_mean_something_else_here_warns_once(databases, caplog):
+def test_a_template_divides_a_decimal_as_postgresql_does(databases):
     class Quarter(Func):
         template = "CAST(%(expressions)s AS REAL) / 4"
 
     columns = [Cents("price"), Quarter("price")]
-    databases.answers(lambda: [Article.objects.values_list(*columns) for _ in range(2)], Article)
-    (message,) = (each.message for each in caplog.records if each.name == "django_raftsqlite.postgresql")
-    assert "Quarter has / and decimals" in message
+    assert databases.same(lambda: articles().order_by("id").values_list(*columns), Article).error is None
 
 
 def test_a_library_finds_the_operator_of_iregex(databases):
@@ -239,8 +237,7 @@ def test_siblings_by_one_signed_integer_get_a_second_field(databases):
 
 def test_a_trees_path_in_double_quotes_stays_a_string(databases):
     def ask():
-        quote = "'" if connection.vendor == "postgresql" else '"'
-        condition = f"%s = {quote}\x1f3\x1f{quote}"
+        condition = "strpos(%s, '3') > 0" if connection.vendor == "postgresql" else 'instr(%s, "\x1f3\x1f") <> 0'
         return [articles().extra(where=[condition], params=["\x1f3\x1f"]).count()]
 
     assert databases.same(ask, Article).error is None

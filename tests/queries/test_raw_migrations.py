@@ -6,7 +6,15 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from django.db import DatabaseError, IntegrityError, NotSupportedError, OperationalError, connection, models
+from django.db import (
+    DatabaseError,
+    IntegrityError,
+    NotSupportedError,
+    OperationalError,
+    ProgrammingError,
+    connection,
+    models,
+)
 from django.db import migrations as ops
 from django.db.backends.sqlite3.schema import DatabaseSchemaEditor as DjangoEditor
 from django.db.migrations.state import ProjectState
@@ -62,7 +70,7 @@ def test_views_outlive_a_rebuild_unless_they_need_a_column_that_goes(state: Proj
         state = applied(state, WIDEN)
         assert_both_work()
         with pytest.raises(OperationalError, match="error in view"):
-            applied(state, ops.RemoveField("Row", "code"))
+            applied(state, ops.RunSQL("DROP TRIGGER audit; DROP TRIGGER clear"), ops.RemoveField("Row", "code"))
         sql("DELETE FROM codes WHERE code = 'c'")
         assert sql("SELECT * FROM last_code") == [("a",)]
     finally:
@@ -123,7 +131,7 @@ def test_an_index_follows_the_table_of_a_renamed_many_to_many_field(state: Proje
 
 def test_a_create_replaces_nothing_that_no_migration_has_kept(state: ProjectState) -> None:
     applied(state, ops.RunSQL("CREATE INDEX IF NOT EXISTS one_code ON queries_row (code)"))
-    with pytest.raises(OperationalError, match="already exists"):
+    with pytest.raises(ProgrammingError, match="already exists"):
         applied(state, ops.RunSQL(INDEX))
     assert_both_work()
 
@@ -196,7 +204,7 @@ def test_a_migration_reads_and_sets_the_next_id(databases: Databases, statement:
     ],
 )
 def test_any_other_statement_on_a_sequence_fails_with_advice(state: ProjectState, statement: str) -> None:
-    with pytest.raises(OperationalError, match="run it only there"):
+    with pytest.raises((NotSupportedError, ProgrammingError), match="run it only there"):
         applied(state, ops.RunSQL(statement))
 
 
@@ -251,7 +259,7 @@ def test_the_length_in_an_unmanaged_models_migration_limits_no_raw_sql(databases
 
 
 def test_no_statement_is_translated_outside_of_a_migration(state: ProjectState) -> None:
-    with pytest.raises(OperationalError, match="no such table"):
+    with pytest.raises(ProgrammingError, match="queries_log_id_seq. does not exist"):
         sql("SELECT last_value FROM queries_log_id_seq")
 
 

@@ -98,11 +98,11 @@ def test_each_cell_agrees_with_postgresql(runner: Runner, monkeypatch: Any, oper
 
 @pytest.mark.parametrize("template", ["CAST(%(expressions)s AS TEXT)", "'#' || %(expressions)s"])
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_template_makes_postgresqls_text_or_is_refused(runner: Runner, kind: str, template: str) -> None:
+def test_a_template_makes_postgresqls_text(runner: Runner, kind: str, template: str) -> None:
     model = "Bag" if kind == "array" else "Item"
     call = f"Func({COLUMNS[kind]}, template={template!r}, output_field=TextField())"
     outcome = _outcome(runner, f"{model}.objects.order_by('id').values_list({call})")
-    assert outcome.kind == EQUAL if table.AS_TEXT.marks[kind] is Mark.SAME else is_listed_refusal(outcome.seen.error)
+    assert outcome.seen == outcome.expected
 
 
 @pytest.mark.parametrize(

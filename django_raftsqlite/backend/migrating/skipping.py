@@ -1,6 +1,7 @@
 """Gets an old migration past SQL that only PostgreSQL understands, and names each statement that does not run.
 
-Only a migration's own SQL is skipped, never that of the schema editor, and only after SQLite has refused it.
+Only a migration's own SQL is skipped, never that of the schema editor, and only after the reader or SQLite has
+refused it.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from django.db.migrations import Migration
 from django.db.models.query import RawModelIterable
 
 from ...core.sqlite.text import is_blank, outer_tokens, quoted, shortened, tokens, traits, without_comments
-from ..own_sql import is_own, running_own
+from ..own_sql import running_own
 from .advice import OPTION, callers, inform, is_foreign, migration_in, warn
 
 _KINDS = {
@@ -37,7 +38,7 @@ _TARGET = re.compile(r'(?i)(?:UPDATE|DELETE FROM) (?:ONLY )?(?:"?public"? \. )?(
 
 
 class Skipped(NamedTuple):
-    """A statement that SQLite has refused with ``error``. One ``of_empty_table`` has had nothing to do."""
+    """A statement that was refused with ``error``. One ``of_empty_table`` has had nothing to do."""
 
     migration: Migration
     sql: str
@@ -83,18 +84,14 @@ class Skipper:
         try:
             return execute(sql, params, many, context)
         except Error as error:
-            is_migrations = is_foreign(error) and not is_own(editor.connection, sql, params)
+            is_migrations = is_foreign(error) and not editor.runs_own_sql
             migration = next(filter(None, map(migration_in, callers())), None) if is_migrations else None
             if migration is None:
                 raise
             statements = [each for each in sqlparse.split(sql) if not is_blank(each)]
             if len(statements) == 1 or params:
-                skipped = Skipped(
-                    migration,
-                    sql,
-                    getattr(error, "reason", str(error)),
-                    len(statements) == 1 and self._is_idle(sql, context),
-                )
+                is_idle = len(statements) == 1 and self._is_idle(sql, context)
+                skipped = Skipped(migration, sql, getattr(error, "reason", str(error)), is_idle)
                 if not self._skips(skipped, context):
                     raise
                 return None

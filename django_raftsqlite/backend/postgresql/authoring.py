@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from ..own_sql import MARK
 from .expressions.formulas import reader
+from .reader.errors import Refused
 from .reader.own_expressions import Compilation, reading_within
 from .translations import Sql, Translation
 
@@ -50,7 +51,10 @@ class Authoring:
 
     def claimed(self, sql: str, params: Any) -> Sql:
         """Return a whole statement, and say that it is ours."""
-        if (own := self.connection.own_statements) is not None:
+        if self.compilation is not None and self.compilation.refusal is not None:
+            sql = Refused(sql)
+            sql.error = self.compilation.refusal
+        elif (own := self.connection.own_statements) is not None:
             own.append((sql, params))
         elif self.compilation is not None and not self.compilation.is_portable and sql:
             return f"{sql} {MARK}", params

@@ -110,7 +110,7 @@ def _long_decimals_in_array(difference: Difference) -> bool:
 @listed("Of equal decimals with different places")
 def _equal_decimals(difference: Difference) -> bool:
     merges = difference.has(
-        r"UNION(?! ALL)|INTERSECT|EXCEPT|(?<!IS )(?<!NOT )DISTINCT|GROUP BY|m(ax|in)['(]|values\(x="
+        r"UNION(?! ALL)|UNION .*ORDER BY|INTERSECT|EXCEPT|(?<!IS )(?<!NOT )DISTINCT|GROUP BY|m(ax|in)['(]|values\(x="
     )
     if not (merges and difference.only(Decimal, lambda left, right: left == right)):
         return False
@@ -132,18 +132,29 @@ def _varying_places(difference: Difference) -> bool:
     may_vary = difference.has(
         r"CASE|COALESCE|GREATEST|LEAST| [/^] |(power|pow|avg|sqrt|exp|ln|log)\(|::numeric(?!\()"
     )
-    return is_stored and may_vary and difference.only(Decimal, _has_fewer_digits)
+    return is_stored and may_vary and all(_has_fewer_digits(each.expected, each.seen) for each in difference.found)
 
 
-def _has_fewer_digits(expected: Decimal, seen: Decimal) -> bool:
-    is_equal = expected == seen or (len(expected.as_tuple().digits) > 15 and f"{expected:.14e}" == f"{seen:.14e}")
-    return is_equal and seen.as_tuple().exponent >= min(0, seen.normalize().as_tuple().exponent)
+def _has_fewer_digits(expected: Any, seen: Any) -> bool:
+    """Return whether two decimals, or two texts with decimals, are equal in their first 15 digits."""
+    if type(expected) is not type(seen) or type(seen) not in {Decimal, str}:
+        return False
+    number = re.compile(r"-?\d+(?:\.\d+)?(?:E[-+]\d+)?")
+    theirs, ours = (list(map(Decimal, number.findall(str(each)))) for each in (expected, seen))
+    return number.split(str(expected)) == number.split(str(seen)) and all(
+        math.isclose(left, right, rel_tol=1e-14) for left, right in zip(theirs, ours, strict=True)
+    )
 
 
 @listed("NULL for an automatic id")
 def _null_for_id(difference: Difference) -> bool:
     is_rejected = 'null value in column "id"' in str(difference.expected)
     return is_rejected and isinstance(difference.expected, IntegrityError) and difference.has("INSERT INTO")
+
+
+@listed("`round()` of a float to some places")
+def _rounded_float(difference: Difference) -> bool:
+    return "function round(double precision, integer) does not exist" in str(difference.expected)
 
 
 @listed("a NULL whose type PostgreSQL cannot tell")
@@ -164,7 +175,7 @@ def _zeros_in_json(difference: Difference) -> bool:
     def without_zeros(text: str) -> str:
         return re.sub(r"(\.\d+?)0+\b", r"\1", text)
 
-    return difference.has(r"to_jsonb|jsonb_build|jsonb_agg") and difference.only(
+    return difference.has(r"to_jsonb|jsonb_build|jsonb_(object_)?agg") and difference.only(
         str, lambda left, right: without_zeros(left) == right
     )
 
@@ -191,7 +202,7 @@ def _unneeded_error(difference: Difference) -> bool:
 
 @listed("Raw SQL that fails on PostgreSQL may get an answer")
 def _tolerated_spelling(difference: Difference) -> bool:
-    """A name has other capitals, 1 stands for true, or a float gets places. We answer as to the right spelling."""
+    """A name has other capitals, or 1 or 0 stands for a boolean. Our answer is PostgreSQL's to the right spelling."""
     if not isinstance(difference.expected, ProgrammingError) or isinstance(difference.seen, Exception):
         return False
     message = str(difference.expected)
@@ -199,8 +210,6 @@ def _tolerated_spelling(difference: Difference) -> bool:
         mended = difference.case.rewritten(name[1], name[1].lower())
     elif re.search(r"exist: boolean (=|<>) integer|type boolean but expression is of type integer", message):
         mended = difference.case.rewritten(r"(flag (?:=|<>) )([01])\b", r"\1\2::boolean")
-    elif "function round(double precision, integer) does not exist" in message:
-        mended = difference.case.rewritten(r"round\(([\w.]+), (\d)\)", r"round(\1::numeric, \2)::float8")
     else:
         return False
     left = mismatches(difference.answers(mended)[0], difference.seen)

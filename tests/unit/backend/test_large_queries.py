@@ -123,8 +123,8 @@ def test_floats_and_blobs_beyond_the_last_parameter_keep_their_values(monkeypatc
         (lambda rows: rows.values(**{f"x{n}": F("pk") for n in range(2001)}), "2,000 columns"),
         (lambda rows: reduce(lambda each, _: each.filter(stock__place="1"), range(64), rows), "Exists"),
         (lambda rows: rows.values_list(Coalesce(*["number"] * 1001)), "1,000 arguments"),
-        (lambda rows: rows.extra(where=[" + ".join(["id"] * 1001)]), "fewer subqueries"),
-        (lambda rows: rows.extra(where=["id LIKE %s"], params=["%x" * 25_001]), "50,000 bytes"),
+        (lambda rows: rows.extra(where=[" + ".join(["id"] * 1001) + " /* sqlite */"]), "fewer subqueries"),
+        (lambda rows: rows.extra(where=["id LIKE %s /* sqlite */"], params=["%x" * 25_001]), "50,000 bytes"),
     ],
 )
 def test_a_limit_that_remains_says_what_to_do(query, advice) -> None:

@@ -10,6 +10,7 @@ The ways in:
 - ``series`` prepares the statements of a batch.
 - ``own_expressions`` reads a ``RawSQL``, or a class with its own SQL. ``stand_ins`` gets that SQL from the class.
 - ``arithmetic`` reads a template that computes a decimal, which is all that the SQLite setup needs.
+- ``examining`` says what would happen to a text, without a database, for ``raft assess``.
 - ``sqlites`` recognizes SQLite's SQL, which runs unchanged.
 
 From the text to Django's expressions:

@@ -18,6 +18,12 @@ class OnlyForSqlite(Exception):
     """A text names something that only SQLite has, so it runs unchanged."""
 
 
+class Refused(str):
+    """The ORM's statement, of which the reader has refused a part. A cursor raises the ``error`` in its place."""
+
+    error: DatabaseError
+
+
 def _about_text(error: _E) -> _E:
     vars(error)["is_about_text"] = True
     return error

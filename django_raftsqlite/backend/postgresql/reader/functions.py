@@ -204,6 +204,8 @@ def _with_element(function: str, field: Any = None) -> Signatures:
     """Return a function of an array and a value of its elements' type. Without a field, it gives such an array."""
 
     def build(whole: Any, value: Any) -> Any:
+        if {kind(whole), kind(value)} <= {"unknown", "other"}:
+            whole = converted(whole, TEXTS)
         listed = value if kind(value) == "unknown" else containers.array([value])
         whole, _, common = containers.same_arrays(whole, whole if listed is value else listed, function)
         return call(function, field or common, whole, converted(value, common.base_field))

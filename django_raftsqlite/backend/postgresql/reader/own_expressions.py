@@ -11,9 +11,10 @@ from functools import partial
 from typing import Any, Final
 
 from django.core.exceptions import EmptyResultSet, FullResultSet
-from django.db import NotSupportedError, ProgrammingError, models
+from django.db import DatabaseError, NotSupportedError, ProgrammingError, models
 from django.db.models.expressions import Col
 
+from ...migrating.skipping import is_migrating
 from ...own_sql import is_marked
 from ..expressions import types
 from ..expressions.formulas import is_inferred, reader
@@ -66,10 +67,12 @@ class Compilation:
 
     - ``formulas`` has, by the id of each node that was read, that node and its formula or None.
     - ``is_portable`` is true while the SQL would mean the same to PostgreSQL.
+    - ``refusal`` is an error that waits for the execution, where a migration may skip the statement.
     """
 
     formulas: dict[int, tuple[Any, Any]] = field(default_factory=dict)
     is_portable: bool = True
+    refusal: DatabaseError | None = None
 
 
 class OwnExpressions:
@@ -138,11 +141,15 @@ class OwnExpressions:
                     if is_only_for_postgresql:
                         raise invalid(str(error) or "PostgreSQL lacks something that as_postgresql() names") from None
                     return None
-        except (NotSupportedError, ProgrammingError):
+        except (NotSupportedError, ProgrammingError) as error:
             # The SQL of an index or a constraint must stay possible, and an as_sql() may have a branch for SQLite.
             if not is_only_for_postgresql and (not self.query.alias_cols or self._sql_for_sqlite(node) != sql):
                 return None
-            raise
+            connection = self.compiler.connection
+            if not (self.query.alias_cols and is_migrating(connection) and connection.own_statements == []):
+                raise
+            self.compilation.refusal = error
+            return None
 
     def _sql_for_sqlite(self, node: Any) -> str:
         return Recorder(self.compiler, self._is_inlined, vendor="sqlite").write(node)[0]

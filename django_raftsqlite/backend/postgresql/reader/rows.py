@@ -16,7 +16,7 @@ from ..collation.derivation import collation_of, default_collation
 from ..expressions import decimals, quick_decimals
 from ..expressions.rewriting import walk
 from ..expressions.sql import ONLY_VALUE, fill, joined
-from ..guards import guarded, risk_of
+from ..guards import guarded, risk_of, sealed
 from ..translations import Sql
 from . import datatypes
 from .conversions import resolved
@@ -110,7 +110,7 @@ def result_sql(node: Any, compiler: Any) -> Sql:
 def condition_sql(condition: Any, compiler: Any) -> Sql:
     """Return the SQL of WHERE or HAVING. Conditions keep their order, unless one can raise for ordinary values."""
     where = all_of([condition])
-    return value_sql(guarded(where, compiler) if risk_of(where).partial else condition, compiler)
+    return value_sql(sealed(guarded(where, compiler)) if risk_of(where).partial else condition, compiler)
 
 
 def aliased(parts: Sequence[Sql], names: Sequence[str]) -> list[Sql]:

@@ -1,7 +1,7 @@
 """Prepares the statements of a batch, all before the first one runs.
 
-A statement may name a table that an earlier one creates or changes. So those changes are rehearsed on an empty copy of
-the schema.
+A statement may name a table that an earlier one creates or changes. So those changes are rehearsed on an empty copy
+of the schema.
 """
 
 from __future__ import annotations
@@ -46,11 +46,11 @@ class _Rehearsal:
 def prepare_all(statements: Sequence[tuple[str, Any]], connection: Any) -> list[Prepared | DatabaseError]:
     """Return each statement as SQLite must run it, or the error that its reading has raised."""
     found: list[Prepared | DatabaseError] = []
-    rehearsal = None
+    rehearsal: _Rehearsal | None = None
     with ExitStack() as stack:
         for sql, params in statements:
             try:
-                prepared = prepare(sql, params, connection, rehearsal and rehearsal.define)
+                prepared = prepare(sql, params, connection, rehearsal.define if rehearsal else None)
             except DatabaseError as error:
                 found.append(error)
                 continue

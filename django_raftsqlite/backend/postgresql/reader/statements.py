@@ -20,7 +20,7 @@ from . import results, sqlites
 from .conversions import resolved
 from .datatypes import field_of_value
 from .definitions import read_definition
-from .errors import OnlyForSqlite, naming, unsupported
+from .errors import OnlyForSqlite, Refused, naming, unsupported
 from .own_expressions import reading_within
 from .parameters import Guard, Parameters, bind, inlined
 from .parser import Tree, split
@@ -91,6 +91,8 @@ def as_it_is(sql: str, params: Any, connection: Any) -> Prepared:
 
 def prepare(sql: str, params: Any, connection: Any, define: Define | None = None) -> Prepared:
     """Return a site's statement as SQLite must run it. ``define`` stands for another schema than the present one."""
+    if isinstance(sql, Refused):
+        raise sql.error
     sql = text_of(sql)
     if hasattr(params, "__getitem__") and not isinstance(params, list | tuple | Mapping):
         params = list(params)

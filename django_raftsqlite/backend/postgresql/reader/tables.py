@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping
-from functools import cached_property
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import apsw
@@ -12,6 +11,7 @@ from django.apps import apps
 from django.db import models
 
 from ....core.common.interruptions import suppress
+from ....core.common.properties import cached_property
 from ....core.exceptions import Error
 from ....core.sqlite.text import folded
 from ...gateway import gateway
