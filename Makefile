@@ -167,6 +167,10 @@ django-suite: $(INSTALLED)  ## Django's own tests on this backend: DJANGO=5.2 LA
 	  $(if $(ATTACHED),--attached) $(if $(RATIO),--ratio) $(if $(ISOLATION),--isolation-level "$(ISOLATION)") \
 	  $(if $(SETUP),--setup $(SETUP))
 
+django-suite-views: $(INSTALLED)  ## A part of them on private views, where production runs its transactions, and a TestCase does not.
+	RAFTSUITE_ON_VIEWS=1 $(BIN)/python -m tests.django_suite --django 5.2 --setup postgresql \
+	  --labels "basic bulk_create delete get_or_create many_to_many select_for_update transactions update"
+
 django-baseline: $(INSTALLED)  ## Run them on django.db.backends.sqlite3 and keep the result, which django-suite compares with.
 	$(SUITE) --baseline --refresh --parallel $(or $(PARALLEL),1)
 
