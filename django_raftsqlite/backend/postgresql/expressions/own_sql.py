@@ -24,9 +24,15 @@ def translation(node: Any, compiler: Any) -> Sql | None:
     """Return the SQL of a site's node, or None for a window of SQLite's function, or a condition of our own."""
     if not is_sites(node):
         return None
-    if (formula := types.formula_of(node)) is not None:
+    if not _is_term_of_index(node, compiler) and (formula := types.formula_of(node)) is not None:
         return ordinary(formula, compiler)
     return None if type(node) is models.Window else _as_written(node, compiler)
+
+
+def _is_term_of_index(node: Any, compiler: Any) -> bool:
+    """Return whether a node is the parentheses that Django puts around an index's expression."""
+    is_parentheses = type(node) is models.Func and node.extra == {"template": "(%(expressions)s)"}
+    return is_parentheses and len(node.source_expressions) == 1 and not compiler.query.alias_cols
 
 
 def _as_written(node: Any, compiler: Any) -> Sql:

@@ -41,7 +41,7 @@ from .signatures import choose
 from .sqlites import is_path, no_function
 from .values import Speller, Unfit, literal, speller
 
-_LEVELS_AT_ONCE: Final = 12
+_LEVELS_AT_ONCE: Final = 11
 """The most levels of an expression that are compiled together. Each takes a dozen frames of Python's stack."""
 
 

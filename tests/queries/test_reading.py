@@ -1,0 +1,374 @@
+"""The reader's rules that random SQL does not show: whose SQL it reads, how often, and within which limits."""
+
+from __future__ import annotations
+
+import cProfile
+import functools
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from decimal import Decimal as D
+from typing import Any
+
+import pytest
+from django.db import DataError, IntegrityError, NotSupportedError, ProgrammingError, connection, models, transaction
+from django.db import migrations as ops
+from django.db.backends.utils import CursorWrapper
+from django.db.models import F, Func, OuterRef, Subquery, Sum
+from django.db.models.expressions import RawSQL
+from django.db.models.lookups import GreaterThan
+from django.test.utils import CaptureQueriesContext
+from psycopg import sql as composed
+
+from django_raftsqlite.backend.postgresql.reader import parser, sqlites, texts
+
+from .databases import Databases, as_default, rolled_back
+from .deals import KEY, MIDNIGHT, NOON, Deal, databases_with_deals, outcome
+from .migrating import applied, sql, tables
+from .test_raw_sql import locked_for_others
+
+
+@pytest.fixture(scope="module")
+def databases() -> Iterator[Databases]:
+    with databases_with_deals() as running:
+        yield running
+
+
+@pytest.fixture
+def here(databases: Databases) -> Iterator[None]:
+    with as_default(databases.here):
+        yield
+
+
+# ---- answers
+
+
+@pytest.mark.parametrize(
+    ("text", "params"),
+    [
+        ("SELECT price, sold, day, clock, span, token, paid, ARRAY[n, id] FROM deal ORDER BY id", None),
+        ("SELECT day - %s, sold - day, price * 100, sum(price) OVER () FROM deal ORDER BY id", [NOON.date()]),
+        ("SELECT date_trunc(%s, sold), date_part(%s, sold), text(id) FROM deal ORDER BY id", ["month", "day"]),
+        ("SELECT generate_series(DATE '2026-01-31', DATE '2026-04-30', '1 month')", None),
+        ("SELECT substr(data, %s), substr(data, 0, 2), substr(data, 9) FROM gauge ORDER BY id", [2]),
+        ("SELECT row_to_json(t) FROM deal d LEFT JOIN tally t USING (id) ORDER BY id", None),
+        ("SELECT sum(clock), (SELECT n FROM deal WHERE id = 77) FROM deal", None),
+        ("SELECT id FROM deal WHERE n <> 4 AND id = 3 AND 12 / (n - 4) < 0", None),
+        ("SELECT array_append(%s, %s), INTERVAL '%s days'", [["a"], "b", 3]),
+        ("SELECT id FROM deal WHERE code = ANY(%(codes)s) OR token = %(key)s ORDER BY 1", {"codes": [], "key": KEY}),
+    ],
+)
+def test_a_statement_has_postgresqls_values_and_types(databases: Databases, text: str, params: Any) -> None:
+    assert databases.same(lambda: sql(text, params)).error is None
+
+
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [
+        ("SELECT * FROM missing", ProgrammingError),
+        ("SELECT missing FROM deal", ProgrammingError),
+        ("SELECT missing(id) FROM deal", ProgrammingError),
+        ("SELEC 1", ProgrammingError),
+        ("SELECT missing FROM deal /* sqlite */", ProgrammingError),
+        ("CREATE TABLE deal (id integer)", ProgrammingError),
+        ("SELECT code + 1 FROM deal", ProgrammingError),
+        ("SELECT ARRAY[n] @> ARRAY[1.5] FROM deal", ProgrammingError),
+        ("SELECT (SELECT id FROM deal)", ProgrammingError),
+        ("SELECT json_object_agg(n, id) FROM deal", DataError),
+    ],
+)
+def test_an_error_has_postgresqls_class(databases: Databases, text: str, error: type) -> None:
+    assert type(databases.same(lambda: sql(text)).error) is error
+
+
+@pytest.mark.parametrize(
+    ("text", "named"),
+    [
+        ("SELECT id FROM deal WHERE code SIMILAR TO 'a'", "SIMILAR TO"),
+        ("SELECT quote_ident(code) FROM deal", r"the function quote_ident\(\)"),
+        ("SELECT price::money FROM deal", "the type money"),
+        ("SELECT count(*) FROM deal GROUP BY ROLLUP (n)", "GroupingSet"),
+        ("SELECT relname FROM pg_class", "catalog pg_class"),
+        ('SELECT upper(code COLLATE "und-x-icu") FROM deal', "COLLATE within upper"),
+        ("UPDATE deal SET n = 1 RETURNING (SELECT max(n) FROM deal)", "the written table in RETURNING"),
+        ("SELECT to_json(s) FROM deal LEFT JOIN (SELECT n + 1 AS k FROM tally) s ON k = id", "outer join's row"),
+        ("TRUNCATE deal", "the statement TRUNCATE"),
+    ],
+)
+def test_what_is_not_listed_is_refused_by_name(databases: Databases, text: str, named: str) -> None:
+    with as_default(databases.postgresql):
+        outcome(text, None)
+    with as_default(databases.here), pytest.raises(NotSupportedError, match=named):
+        outcome(text, None)
+
+
+def test_an_operator_on_an_unlisted_type_is_refused(here: None) -> None:
+    with rolled_back():
+        sql("CREATE TABLE own (net cidr)")
+        with pytest.raises(NotSupportedError, match="<< on the type cidr"):
+            sql("SELECT a.net << b.net FROM own a, own b")
+
+
+def test_a_column_without_a_type_is_compared_as_it_is_stored(here: None) -> None:
+    with rolled_back():
+        sql('CREATE TABLE "odd ""%" (x)')
+        sql('INSERT INTO "odd ""%" VALUES (1), (1.4)')
+        assert sql('DELETE FROM "odd ""%" WHERE x = 1 RETURNING x') == [(1,)]
+
+
+def test_a_float_may_be_rounded_to_places(here: None) -> None:
+    assert sql("SELECT round(weight / 3, 2) FROM gauge WHERE id = 1") == [(0.83,)]
+
+
+def test_the_orms_subquery_without_a_row_is_null(databases: Databases) -> None:
+    price = Subquery(Deal.objects.filter(id=OuterRef("n") + 70).values("price"))
+    assert databases.same(lambda: Deal.objects.values_list(price)).value == [[None]] * 5
+
+
+def test_a_bilateral_transform_may_have_constants(databases: Databases) -> None:
+    class Initial(models.Transform):
+        bilateral = True
+        template = "left(%(expressions)s, 1)"
+
+    def ask() -> Any:
+        lookups = [models.lookups.In(Initial("code"), ["sun", "zen"]), models.lookups.Range(Initial("code"), "ab")]
+        return [Deal.objects.filter(each).order_by("id").values_list("id") for each in lookups]
+
+    assert databases.same(ask).value == [[[2], [4]], [[5]]]
+
+
+def test_a_cursor_names_and_counts_the_rows(databases: Databases) -> None:
+    def ask() -> Any:
+        with connection.cursor() as cursor:
+            cursor.execute('SELECT id, lower(code), n + 1, price::text AS "Price" FROM deal')
+            names = [each.name for each in cursor.description]
+            return len(cursor.fetchmany(2)), cursor.rowcount, len(cursor.fetchall()), names
+
+    assert databases.same(ask).value == [2, 5, 3, ["id", "lower", "?column?", "Price"]]
+
+
+def test_raw_gives_a_model_its_values_and_further_columns_psycopgs(databases: Databases) -> None:
+    def ask() -> Any:
+        (deal,) = Deal.objects.raw("SELECT *, sold - day AS since, price / 8 AS part FROM deal WHERE id = %s", [1])
+        return [value for name, value in vars(deal).items() if name != "_state"]
+
+    assert databases.same(ask).error is None
+
+
+def test_each_set_of_parameters_may_have_other_types(databases: Databases) -> None:
+    def ask() -> Any:
+        with rolled_back(), connection.cursor() as cursor:
+            rows = [(2, 1), (D("0.125"), 2), (2.5, 3), ("3", 4), (2, 5)]
+            cursor.executemany("UPDATE deal SET price = price * %s WHERE id = %s", rows)
+            return cursor.rowcount, list(Deal.objects.order_by("id").values_list("price"))
+
+    assert databases.same(ask).value[0] == 5
+
+
+def test_a_statement_may_be_composed_with_psycopg(databases: Databases) -> None:
+    def ask() -> Any:
+        text = composed.SQL("SELECT {} FROM deal WHERE code = {} OR id = %s ORDER BY id")
+        with CaptureQueriesContext(connection):
+            return sql(text.format(composed.Identifier("price"), composed.Literal("zoe")), [1])
+
+    assert databases.same(ask).value == [[D("10.00")], [D("2.67")]]
+
+
+@pytest.mark.parametrize(
+    ("text", "locked"),
+    [
+        ("SELECT id FROM deal WHERE n = 4 FOR UPDATE", [1, 5]),
+        ("SELECT d.id FROM deal d JOIN gauge USING (id) ORDER BY id LIMIT 2 FOR UPDATE OF d SKIP LOCKED", [1, 2]),
+        ("UPDATE deal SET n = 0 WHERE id IN (SELECT id FROM deal ORDER BY id LIMIT 1 FOR UPDATE) RETURNING id", [1]),
+    ],
+)
+def test_for_update_locks_rows_until_the_transaction_ends(databases: Databases, text: str, locked: Any) -> None:
+    for database in databases:
+        with as_default(database), rolled_back():
+            assert sorted(sql(text)) == [(each,) for each in locked]
+            assert locked_for_others(database) == locked
+
+
+def test_for_update_outside_of_a_transaction_keeps_no_lock(databases: Databases) -> None:
+    for database in databases:
+        with as_default(database):
+            assert sql("SELECT id FROM deal WHERE id = 1 FOR UPDATE") == [(1,)]
+            assert locked_for_others(database) == []
+
+
+def test_the_queries_and_expressions_within_a_schema_are_read(databases: Databases) -> None:
+    def ask() -> Any:
+        with rolled_back():
+            sql("CREATE VIEW own AS SELECT token, span * 2 AS twice, sold::date FROM deal WHERE code ILIKE 'é%'")
+            sql("CREATE TABLE word (name text CHECK (name LIKE 'a%' OR name ILIKE 'é%'))")
+            sql("CREATE UNIQUE INDEX one_word ON word (lower(name))")
+            return sql("SELECT * FROM own"), [is_stored(each) for each in ("adam", "Adam", "émile", "Émile")]
+
+    def is_stored(name: str) -> bool:
+        with suppress(IntegrityError), transaction.atomic():
+            return bool(sql("INSERT INTO word VALUES (%s) RETURNING name", [name]))
+        return False
+
+    assert databases.same(ask).value[1] == [True, False, True, False]
+
+
+def test_the_list_of_postgresqls_functions_has_only_its_names(databases: Databases) -> None:
+    with as_default(databases.postgresql):
+        names = {name for (name,) in sql("SELECT proname::text FROM pg_proc")}
+    assert sqlites.postgresqls_functions() - names == set()
+
+
+# ---- whose SQL it is
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "ifnull(code, '') LIKE 'secret'",
+        "code LIKE 'secret' LIMIT -1",
+        "code LIKE 'secret' AND rowid == id",
+        "code LIKE 'secret' AND facts ->> '$.b' = 'x'",
+        "code LIKE 'secret' AND code NOT GLOB 'x'",
+        "code LIKE 'secret' AND max(id, 0) = id",
+        "code LIKE 'secret' AND abs(random()) % 6 < 6",
+        "code LIKE 'secret' AND id IN (WITH n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n LIMIT 9) SELECT i FROM n)",
+    ],
+)
+def test_sql_that_names_what_only_sqlite_has_runs_unchanged(here: None, condition: str) -> None:
+    assert sorted(sql(f"SELECT id, sold FROM deal WHERE {condition}")) == [
+        (1, NOON.replace(tzinfo=None)),
+        (2, MIDNIGHT.replace(tzinfo=None)),
+    ]
+
+
+def test_rand_leaves_a_statement_postgresqls(here: None) -> None:
+    assert sql("SELECT price FROM deal WHERE code LIKE 'secret' AND rand() < 1") == [(D("0.10"),)]
+
+
+@pytest.fixture(params=["tracer", "comment", "query"])
+def wrapped(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, here: None) -> Iterator[None]:
+    """Wrap the cursor as an error tracker does, or with a function that appends a comment or has SQL of its own."""
+    original = CursorWrapper.execute
+
+    def commented(execute: Any, text: str, *others: Any) -> Any:
+        return execute(f"{text} /* view */", *others)
+
+    def asking(execute: Any, text: str, *others: Any) -> Any:
+        if "LIKE 'secret'" not in text:
+            assert sql("SELECT id FROM deal WHERE code LIKE 'secret'") == [(2,)]
+        return execute(text, *others)
+
+    if request.param == "tracer":
+        monkeypatch.setattr(CursorWrapper, "execute", functools.wraps(original)(lambda *given: original(*given)))
+        yield
+    else:
+        with connection.execute_wrapper(commented if request.param == "comment" else asking):
+            yield
+
+
+@pytest.mark.usefixtures("wrapped")
+def test_a_wrapper_changes_the_meaning_of_no_sql() -> None:
+    assert sql("SELECT price / 4 FROM deal WHERE code LIKE 'secret'") == [(D("0.025"),)]
+    assert Deal.objects.filter(code__iexact="émile").aggregate(x=Sum(F("price") / 8)) == {"x": D("0.025")}
+    with tables() as state:
+        cost = ops.AddField("Row", "cost", models.DecimalField(max_digits=5, decimal_places=2, null=True))
+        check = models.CheckConstraint(condition=GreaterThan(F("cost") * F("cost") / 3, 0), name="dear")
+        index = models.Index(F("cost") * 3, name="thrice")
+        applied(state, cost, ops.AddConstraint("Row", check), ops.AddIndex("Row", index))
+
+
+def test_the_orms_sql_may_come_back_within_a_statement(databases: Databases) -> None:
+    def ask() -> Any:
+        found = []
+        for rows in (Deal.objects.filter(n=4), Deal.objects.filter(code__icontains="É", sold__date=MIDNIGHT.date())):
+            text, params = rows.values("id").query.sql_with_params()
+            found.append(sql(f"SELECT count(*) FROM deal WHERE id IN ({text})", params))
+        return found
+
+    assert databases.same(ask).value == [[[2]], [[1]]]
+
+
+def test_a_site_without_sql_of_its_own_never_loads_the_parser(tmp_path: Any) -> None:
+    program = f"""
+import sys, django
+from django.conf import settings
+from django.core.management import call_command
+database = dict(ENGINE="django_raftsqlite", NAME="{tmp_path}/db", OPTIONS=dict(compatibility="postgresql"))
+apps = ["django_raftsqlite", "django.contrib.contenttypes", "django.contrib.auth"]
+settings.configure(DATABASES=dict(default=database), INSTALLED_APPS=apps)
+sys.modules["psycopg"] = sys.modules["psycopg2"] = None
+django.setup()
+call_command("migrate", verbosity=0)
+from django.contrib.auth.models import User
+User.objects.filter(username__icontains="a").count()
+print("pgparse" in sys.modules)
+print(django.db.connection.cursor().execute("SELECT 1.50 * 2, ARRAY[1]").fetchone(), "pgparse" in sys.modules)
+"""
+    printed = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=120, check=True)
+    assert printed.stdout.splitlines() == ["False", "(Decimal('3.00'), [1]) True"]
+
+
+# ---- time and limits
+
+
+@pytest.fixture
+def parsed(monkeypatch: pytest.MonkeyPatch, here: None) -> list[str]:
+    """The texts that the parser has been given."""
+    found: list[str] = []
+    monkeypatch.setattr(texts, "parse", lambda text: found.append(text) or parser.parse(text))
+    return found
+
+
+def test_a_text_is_parsed_once(parsed: list[str]) -> None:
+    for number in range(1, 4):
+        assert sql("SELECT id + 70 FROM deal WHERE id = %s", [number]) == [(number + 70,)]
+        assert Deal.objects.filter(RawSQL("id + 71 = %s", [number + 71], models.BooleanField())).get().id == number
+        assert Deal.objects.values_list(Func("id", template="%(expressions)s + 72")).get(id=number) == (number + 72,)
+    assert len(parsed) == 3
+
+
+def test_a_text_is_read_again_when_its_table_has_changed(here: None) -> None:
+    with rolled_back():
+        sql("CREATE TABLE own AS SELECT 1 AS a")
+        assert sql("SELECT * FROM own") == [(1,)]
+        sql("ALTER TABLE own ADD COLUMN b boolean DEFAULT true")
+        assert sql("SELECT * FROM own") == [(1, True)]
+
+
+GROWING = {
+    "placeholders": lambda n: (f"SELECT id FROM deal WHERE id IN ({', '.join(['%s'] * n)})", list(range(n))),
+    "rows": lambda n: (f"INSERT INTO gauge (big, weight) VALUES {', '.join(['(%s, %s)'] * n)}", [1, 2.5] * n),
+    "values": lambda n: (f"SELECT sum(a) FROM (VALUES {', '.join(['(%s)'] * n)}) v (a)", [D("1.5")] * n),
+    "conditions": lambda n: (f"SELECT id FROM deal WHERE {' OR '.join(['price = %s'] * n)}", list(range(n))),
+    "branches": lambda n: (f"SELECT CASE {'WHEN n = %s THEN price ' * n}END FROM deal", list(range(n))),
+    "sums": lambda n: (f"SELECT {' + '.join(['n'] * n)} FROM deal", None),
+    "unions": lambda n: (" UNION ".join(["SELECT price FROM deal"] * n), None),
+}
+
+
+@pytest.mark.parametrize("name", GROWING)
+def test_reading_takes_linear_time(here: None, name: str) -> None:
+    def calls(size: int) -> int:
+        with rolled_back(), cProfile.Profile() as profile:
+            sql(*GROWING[name](size))
+        ours = (each for each in profile.getstats() if "postgresql" in getattr(each.code, "co_filename", ""))
+        return sum(each.callcount for each in ours)
+
+    _imports, small, middle, large = map(calls, (2, 120, 240, 360))
+    assert large - middle <= 1.05 * (middle - small)
+
+
+@pytest.mark.parametrize(
+    ("text", "limit", "named"),
+    [
+        (lambda n: "SELECT 1".ljust(n), parser.MAX_CHARACTERS, "more than 4,000,000 characters"),
+        (lambda n: f"SELECT {'abs(' * n}1{')' * n}", parser.MAX_NESTING, "more than 100 levels"),
+        (lambda n: f"SELECT 1{' * 1' * n}", parser.MAX_CHAIN, "more than 420 operators"),
+    ],
+)
+def test_sql_runs_up_to_a_limit_and_is_refused_before_it_is_parsed_above(here: None, text, limit, named) -> None:
+    assert sql(text(limit)) == [(1,)]
+    for size in (limit + 1, limit + 300_000):
+        with pytest.raises(NotSupportedError, match=named):
+            sql(text(size))
