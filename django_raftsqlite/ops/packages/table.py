@@ -272,8 +272,7 @@ PACKAGES: Final = (
         "django-sql-explorer",
         "5.3.1",
         "explorer",
-        note="Give it a read-only alias. Its queries are raw SQL, so some are refused, such as `price / 2`. Results "
-        "show values as they are stored, so 9.90 is 9.9.",
+        note="Give it a read-only alias.",
     ),
     Package("django-sql-utils", "0.7.0", modules=("sql_util",)),
     Package("django-taggit", "7.0.0", "taggit"),

@@ -181,7 +181,7 @@ def sql_explorer(shop):
         query.sql = "DELETE FROM shop_item"
         yield bool(refusal(query.execute_query_only)), shop.Item.objects.count()
         query.sql = "SELECT price / 2 FROM shop_item WHERE name = 'apple'"
-        yield bool(refusal(query.execute_query_only)) or query.execute_query_only().data == [[1.5]]
+        yield query.execute_query_only().data
 
     return Job(ask, fill)
 
