@@ -190,6 +190,15 @@ def test_for_update_locks_rows_until_the_transaction_ends(databases: Databases, 
             assert locked_for_others(database) == locked
 
 
+@pytest.mark.parametrize("options", [{}, {"nowait": True}, {"skip_locked": True, "of": ['"d"'], "no_key": True}])
+def test_the_clause_that_the_connection_writes_locks_rows_too(databases: Databases, options: Any) -> None:
+    for database in databases:
+        with as_default(database), rolled_back():
+            clause = connection.ops.for_update_sql(**options)
+            assert sql(f"SELECT price FROM deal d WHERE code LIKE 'secret' {clause}") == [(D("0.10"),)]
+            assert locked_for_others(database) == [2]
+
+
 def test_for_update_outside_of_a_transaction_keeps_no_lock(databases: Databases) -> None:
     for database in databases:
         with as_default(database):

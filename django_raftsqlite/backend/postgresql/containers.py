@@ -60,7 +60,7 @@ def field_of(expression: Any) -> Any:
     may_be_wrong = is_container(field) or isinstance(field, DurationField) or type(field) is Field
     if type(expression) is not Col and may_be_wrong:
         field = declared_field(_origin(expression))
-    return column_field(field) if isinstance(field, Field) else None
+    return column_field(field) if isinstance(field, Field | super) else None
 
 
 @memoized

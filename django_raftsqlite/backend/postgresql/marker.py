@@ -31,7 +31,7 @@ SETUP = f"SELECT ifnull((SELECT '{SWITCHING}' FROM main.sqlite_schema WHERE name
 
 def look_up(connection: Any, sql: str, *parameters: Any) -> list[Any]:
     """Return the rows of a query, which Django neither logs nor counts. It runs whatever the database's setup is."""
-    connection.ensure_connection()
+    connection.ensure_open()
     with connection.wrap_database_errors:
         rows: list[Any] = connection.connection.execute(sql, parameters).fetchall()
     return rows

@@ -253,12 +253,7 @@ PACKAGES: Final = (
     ),
     Package("django-postgres-copy", "2.8.0", modules=("postgres_copy",), fault=_POSTGRES_COPY),
     Package("django-prometheus", "2.5.0", "django_prometheus", fault=_PROMETHEUS),
-    Package(
-        "django-pydantic-field",
-        "0.6.1",
-        modules=("django_pydantic_field",),
-        note="`gt`, `lt` and the like on a key of its field compare text, so 2.5 counts as above 10.",
-    ),
+    Package("django-pydantic-field", "0.6.1", modules=("django_pydantic_field",)),
     Package("django-q2", "1.11.1", "django_q"),
     Package("django-ratelimit", "4.1.0", "django_ratelimit", fault=_RATELIMIT),
     Package("django-rest-knox", "5.1.0", "knox"),

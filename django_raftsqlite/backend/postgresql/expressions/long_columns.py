@@ -41,7 +41,7 @@ def may_store(field: Any, connection: Any) -> bool:
     """Return whether a write may give a field a long decimal. A member of the previous release would misread it."""
     if not is_wide(types.column_field(field)) or _is_operand(field, connection, only_of_indexes=False):
         return False
-    connection.ensure_connection()
+    connection.ensure_open()
     return bool(connection.connection.may_write_new_functions())
 
 

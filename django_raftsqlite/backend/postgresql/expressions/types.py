@@ -79,6 +79,8 @@ def column_field(field: Any) -> Any:
             field = field.target_field
         elif getattr(field, "generated", False):
             field = field.output_field
+        elif type(field) is super:  # as django-pydantic-field gives a column the methods of its base class
+            field = field.__self__
         else:
             break
     return field
@@ -87,9 +89,9 @@ def column_field(field: Any) -> Any:
 def type_of_field(field: Any) -> Type:
     if type(field) in SIMPLE_FIELDS:
         return SIMPLE_FIELDS[type(field)]
+    field = column_field(field)
     if not isinstance(field, models.Field):
         return OTHER
-    field = column_field(field)
     found: Type = getattr(field, "postgresql_type", None) or _KINDS.get(field.get_internal_type(), OTHER)
     return Type("numeric", getattr(field, "decimal_places", None)) if found == NUMERIC else found
 

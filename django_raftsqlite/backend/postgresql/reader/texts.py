@@ -7,6 +7,7 @@ from decimal import Decimal
 from types import NoneType
 from typing import Any, Generic, NamedTuple, TypeVar
 
+from ....core.sqlite.sql.selects import with_locking_clauses
 from ....core.sqlite.text import comments
 from .errors import OnlyForSqlite, invalid
 from .parser import Tree, Unparsable, nodes_of, numbered, parse
@@ -63,6 +64,7 @@ def tuples_among(params: Any) -> tuple[int | str, ...]:
 
 def parse_with(sql: str, params: Any) -> Parsed:
     """Parse a text in Django's style. Raise OnlyForSqlite if PostgreSQL cannot, or for SQLite's placeholders."""
+    sql = with_locking_clauses(sql)  # which ``connection.ops.for_update_sql()`` writes as comments
     written = dict.fromkeys(tuples_among(params), "({})")
     text, keys = numbered(sql, has_parameters=params is not None, written=written)
     if params and not keys and not isinstance(params, Mapping):

@@ -22,6 +22,7 @@ SLICE = re.compile(r"LIMIT\s+(-1|[0-9]{1,15})(?:\s+OFFSET\s+([0-9]{1,15}))?", re
 _OPTIONS = re.compile(r"/\* raftsqlite: (no key )?of ([^*]*)\*/")
 _COMBINING = frozenset({"DISTINCT", "GROUP", "HAVING", "OVER", "WINDOW", "UNION", "INTERSECT", "EXCEPT", "WITH"})
 _NO_ALIAS = frozenset({"INNER", "LEFT", "RIGHT", "FULL", "CROSS", "NATURAL", "JOIN", "ON", "USING", "INDEXED", "NOT"})
+_MARKER_AND_OPTIONS = re.compile(rf"/\* raftsqlite: for update( [a-z ]+)? \*/(?: {_OPTIONS.pattern})?")
 
 
 def locking_options(of: Iterable[str], *, no_key: bool) -> str:
@@ -29,6 +30,19 @@ def locking_options(of: Iterable[str], *, no_key: bool) -> str:
     names = [Token("quoted" if name.startswith('"') else "word", name).name for name in of]
     listed = "".join(quote(name, safe="").replace("%", "=") + " " for name in names)  # Django interprets a %
     return f" /* raftsqlite: {'no key ' * no_key}of {listed}*/" if listed or no_key else ""
+
+
+def with_locking_clauses(sql: str) -> str:
+    """Return a text with the clause FOR UPDATE in the place of each marker, and of the comment that follows it."""
+    places = markers(sql)
+
+    def clause(found: re.Match[str]) -> str:
+        if found.start() not in places:
+            return found[0]
+        names = ", ".join(quoted(unquote(each.replace("=", "%"))) for each in (found[3] or "").split())
+        return f"FOR {found[2] or ''}UPDATE{names and ' OF '}{names}{found[1] or ''}"
+
+    return _MARKER_AND_OPTIONS.sub(clause, sql) if places else sql
 
 
 def locks_no_keys(sql: str) -> bool:
