@@ -16,7 +16,7 @@ HEAD = """# Other packages
 These {total} packages were tried: {works} work, {need} need a setting, and {cannot} cannot work.
 Each did its main job on PostgreSQL and in [the PostgreSQL setup](postgresql.md), with integer and with UUID keys,
 and the answers were compared. Those that store keys or SQL were also tried after `raft copy`.
-Fifteen that keep state between requests also began their job on one machine, and went on with it on another.
+Many that keep state between requests also began their job on one machine, and went on with it on another.
 
 If a package of yours needs a setting or cannot work, `manage.py check` and `migrate` fail, and say what to do.
 [`raft assess`](moving.md) tells you before you move.
