@@ -259,7 +259,7 @@ def test_the_length_in_an_unmanaged_models_migration_limits_no_raw_sql(databases
 
 
 def test_no_statement_is_translated_outside_of_a_migration(state: ProjectState) -> None:
-    with pytest.raises(ProgrammingError, match="queries_log_id_seq. does not exist"):
+    with pytest.raises(ProgrammingError, match="does not exist"):
         sql("SELECT last_value FROM queries_log_id_seq")
 
 

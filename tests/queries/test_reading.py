@@ -53,6 +53,9 @@ def here(databases: Databases) -> Iterator[None]:
         ("SELECT generate_series(DATE '2026-01-31', DATE '2026-04-30', '1 month')", None),
         ("SELECT substr(data, %s), substr(data, 0, 2), substr(data, 9) FROM gauge ORDER BY id", [2]),
         ("SELECT row_to_json(t) FROM deal d LEFT JOIN tally t USING (id) ORDER BY id", None),
+        ("SELECT array_to_string(array_agg(price ORDER BY id), ' ') FROM deal", None),
+        ("SELECT * FROM unnest(%s::numeric[], %s::uuid[], %s::float[])", [[D("1.5"), 2 * D("1.5")], [KEY], [1 / 3]]),
+        ("SELECT age(sold, '2020-03-31 13:00') FROM deal ORDER BY 1, id", None),
         ("SELECT sum(clock), (SELECT n FROM deal WHERE id = 77) FROM deal", None),
         ("SELECT id FROM deal WHERE n <> 4 AND id = 3 AND 12 / (n - 4) < 0", None),
         ("SELECT array_append(%s, %s), INTERVAL '%s days'", [["a"], "b", 3]),
@@ -93,6 +96,7 @@ def test_an_error_has_postgresqls_class(databases: Databases, text: str, error: 
         ('SELECT upper(code COLLATE "und-x-icu") FROM deal', "COLLATE within upper"),
         ("UPDATE deal SET n = 1 RETURNING (SELECT max(n) FROM deal)", "the written table in RETURNING"),
         ("SELECT to_json(s) FROM deal LEFT JOIN (SELECT n + 1 AS k FROM tally) s ON k = id", "outer join's row"),
+        ("SELECT to_timestamp('2026', 'YYYY')", r"the function to_timestamp\(unknown, unknown\)"),
         ("TRUNCATE deal", "the statement TRUNCATE"),
     ],
 )
@@ -260,6 +264,10 @@ def wrapped(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, her
     """Wrap the cursor as an error tracker does, or with a function that appends a comment or has SQL of its own."""
     original = CursorWrapper.execute
 
+    @functools.wraps(original)
+    def traced(*given: Any) -> Any:
+        return original(*given)
+
     def commented(execute: Any, text: str, *others: Any) -> Any:
         return execute(f"{text} /* view */", *others)
 
@@ -269,7 +277,7 @@ def wrapped(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, her
         return execute(text, *others)
 
     if request.param == "tracer":
-        monkeypatch.setattr(CursorWrapper, "execute", functools.wraps(original)(lambda *given: original(*given)))
+        monkeypatch.setattr(CursorWrapper, "execute", traced)
         yield
     else:
         with connection.execute_wrapper(commented if request.param == "comment" else asking):
@@ -371,7 +379,7 @@ def test_reading_takes_linear_time(here: None, name: str) -> None:
 @pytest.mark.parametrize(
     ("text", "limit", "named"),
     [
-        (lambda n: "SELECT 1".ljust(n), parser.MAX_CHARACTERS, "more than 4,000,000 characters"),
+        ("SELECT 1".ljust, parser.MAX_CHARACTERS, "more than 4,000,000 characters"),
         (lambda n: f"SELECT {'abs(' * n}1{')' * n}", parser.MAX_NESTING, "more than 100 levels"),
         (lambda n: f"SELECT 1{' * 1' * n}", parser.MAX_CHAIN, "more than 420 operators"),
     ],

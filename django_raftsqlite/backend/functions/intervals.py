@@ -241,6 +241,8 @@ def _age_part(unit: str, later: Any, earlier: Any) -> int:
         "day": within_month.days,
         "hour": within_month.seconds // 3600,
         "minute": within_month.seconds // 60 % 60,
+        "months": months,
+        "rest": within_month // timedelta(microseconds=1),
     }
     if unit not in parts:
         raise NotSupportedError(f"the part {unit!r:.40} of age() is not supported: use one of {', '.join(parts)}")

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable
+from itertools import zip_longest
 from typing import Any, Final
 
 from ...core.exceptions import DataError, NotSupportedError
@@ -112,6 +114,12 @@ def _expect(text: str, kind: str) -> str:
     raise DataError(f"cannot extract elements from {'an object' if found else 'a scalar'}")
 
 
+def _zipped(text: str) -> str:
+    """Return the rows of some arrays side by side, given a list of their texts. NULL fills a shorter one."""
+    columns = (arrays.flattened(each or "[]") for each in json.loads(text))
+    return arrays.dump(list(map(list, zip_longest(*columns))))
+
+
 def _label(key: str | None) -> str:
     if key is None:
         raise DataError("null value not allowed for object key")
@@ -120,6 +128,7 @@ def _label(key: str | None) -> str:
 
 FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
     ("pg3_array_flat", 1): strict(lambda text: arrays.dump(arrays.flattened(text)) if text[1:2] == "[" else text),
+    ("pg3_array_zip", 1): strict(_zipped),
     ("pg3_json_key", 2): strict(_key),
     ("pg3_json_path", 2): strict(_path),
     ("pg3_json_concat", 2): strict(_concat),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -38,7 +39,14 @@ def _place(count: int, fraction: Any) -> int | None:
     return max(reached - 1, 0) if count else None
 
 
+def _mode_place(text: str) -> int | None:
+    """Return the place of the most frequent value in an array. Among equally frequent ones, the first wins."""
+    values = arrays.decode(text)
+    return values.index(Counter(values).most_common(1)[0][0]) if values else None
+
+
 FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
     ("pg3_percentile_cont", 2): strict(_continuous),
     ("pg3_percentile_place", 2): strict(_place),
+    ("pg3_mode_place", 1): strict(_mode_place),
 }

@@ -127,10 +127,11 @@ def written_type(array: Any, connection: Any) -> str:
     """Return the :func:`element_type` by which an array expression becomes text or JSON."""
     field = field_of(array)
     found = type_of_elements(array)
+    if found.kind == "numeric" and found.places is not None:
+        is_declared = found == type_of_field(element_field(field)) and element_field(field).max_digits is not None
+        return element_type(field, connection) if is_declared else f"numeric({_MOST_DIGITS},{found.places})"
     if found == type_of_field(element_field(field)) or found.kind not in {*NUMBERS, *MOMENTS}:
         return element_type(field, connection)
-    if found.kind == "numeric" and found.places is not None:
-        return f"numeric({_MOST_DIGITS},{found.places})"
     # A timestamp is written like a time of day: without a zone, and without zeros at its end.
     return {"datetime": datetime_type(connection), "timestamp": "time"}.get(found.kind, found.kind)
 

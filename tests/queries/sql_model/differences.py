@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 import re
 from collections.abc import Callable, Iterator
@@ -63,7 +64,11 @@ def _rough(value: Any) -> str:
             return f"[{', '.join(map(_rough, value))}]"
         case int() | float() | Decimal():
             return f"{round(float(value), 10) + 0.0:.9g}"
-    return str(value)
+    return _without_zeros(str(value)).replace(" ", "")
+
+
+def _without_zeros(text: str) -> str:
+    return re.sub(r"(\.\d+?)0+\b", r"\1", text)
 
 
 @dataclass(frozen=True)
@@ -172,12 +177,17 @@ def _rounded_duration(difference: Difference) -> bool:
 
 @listed("Trailing zeros in the text of JSON are dropped")
 def _zeros_in_json(difference: Difference) -> bool:
-    def without_zeros(text: str) -> str:
-        return re.sub(r"(\.\d+?)0+\b", r"\1", text)
-
-    return difference.has(r"to_jsonb|jsonb_build|jsonb_(object_)?agg") and difference.only(
-        str, lambda left, right: without_zeros(left) == right
+    return difference.has(r"to_json|jsonb?_build|jsonb?_(object_)?agg") and difference.only(
+        str, lambda left, right: _without_zeros(left) == right
     )
+
+
+@listed("has the spaces and the order of keys of `jsonb`")
+def _part_of_plain_json(difference: Difference) -> bool:
+    def is_same_document(left: str, right: str) -> bool:
+        return left.startswith(("[", "{")) and right.startswith(left[0]) and json.loads(left) == json.loads(right)
+
+    return difference.has(r"json_build|to_json\(|::json\b") and difference.only(str, is_same_document)
 
 
 @listed("Errors in values that the answer does not need")

@@ -9,6 +9,7 @@ RARE = 0.5
 add("int", "octet_length(<text>)\ncharacter_length(<text>)\n(+ <int!>)\n(~ <int!>)", weight=RARE)
 add("int", "length(<bytes>)\noctet_length(<bytes>)\njson_array_length(<plain.array>)", weight=RARE)
 add("int", "levenshtein(<text>, <text>)\n0.5x levenshtein(<text>, <text>, <count>, 2, <positive>)", weight=RARE)
+add("int", "width_bucket(<num!>, -2, 20, <positive>)\nwidth_bucket(<float!>, 50, <count>, 4)", weight=RARE)
 add("big", "(~ <big!>)", weight=RARE)
 add(
     "num",
@@ -19,6 +20,7 @@ add(
     2x extract(<age.part> FROM age(<stamp>, <stamp>))
     extract(<age.part> FROM age(<date>, <date>))
     0.5x extract(year FROM age(<date.column>))
+    0.5x extract(epoch FROM age(<stamp>, <stamp>))
     """,
     weight=RARE,
 )
@@ -81,9 +83,12 @@ add(
     (<stamp> <sign> make_interval(<count>, <count>, 0, <int>))
     (<stamp!> <sign> INTERVAL '<count.param> days')
     date_trunc(<unit>, <stamp>, <zone>)
+    date_bin(<stride>, <stamp!>, <stamp>)
+    0.5x (<stamp!> + age(<date>, <date>))
     """,
     weight=RARE,
 )
+words("stride", "'15 minutes'  INTERVAL '7 days'  '5 hours'::interval")
 add(
     "span",
     """
@@ -104,6 +109,8 @@ add(
     (<address> <compare> <address>)
     (<bytes> = <bytes>)
     0.5x (<stamp.column> < statement_timestamp())
+    0.3x (transaction_timestamp() <= clock_timestamp())
+    (age(<stamp>, <stamp>) <compare> INTERVAL '2 months 3 days')
     0.5x (<stamp.column> - INTERVAL '50 years' < LOCALTIMESTAMP)
     """,
     weight=RARE,
@@ -185,3 +192,4 @@ add(
     """,
 )
 add("aggregate", "2x percentile_disc(<fraction>) WITHIN GROUP (ORDER BY <$!><direction>)<filter>", types=ORDERED)
+add("aggregate", "mode() WITHIN GROUP (ORDER BY <$!><direction>)<filter>", types=ORDERED)

@@ -67,6 +67,8 @@ add(
     SELECT a.id, <any!@v:int> FROM part a, unnest(<ints@a>) AS v
     SELECT v, count(*) FROM part a CROSS JOIN unnest(<texts@a>) AS u(v) GROUP BY v
     0.5x SELECT * FROM unnest(<ints@none>)
+    0.5x SELECT a.id, u.* FROM part a, unnest(<ints!@a>, <texts!@a>) WITH ORDINALITY AS u(v, w, place)
+    SELECT a.id, age(<stamp@a>, <stamp@a>), <int@a> * INTERVAL '5 months 2 days' FROM part a
     SELECT a.id, e, jsonb_typeof(e) FROM part a, jsonb_array_elements(a.data -> 'l') AS e<where@a>
     SELECT a.id, e.value FROM part a CROSS JOIN LATERAL jsonb_array_elements_text(a.data -> 'l') AS e<where@a>
     WITH RECURSIVE tree AS (SELECT id, 0 AS depth, name::text AS trail FROM part WHERE parent_id IS NULL UNION ALL

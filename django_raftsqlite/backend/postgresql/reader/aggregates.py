@@ -15,7 +15,7 @@ from .containers import call
 from .conversions import canonical, cast, converted, resolved, unified
 from .datatypes import BIGINT, BOOLEAN, FLOAT, INTEGER, JSON, JSONB, TEXT, UNTYPED, field_of_value, kind_of_field
 from .errors import invalid, unsupported
-from .nodes import Compiled, Row, Volatile, Written, all_of, kind, repeatable, retyped, typed
+from .nodes import Compiled, Row, Volatile, Written, all_of, kind, refuse_months, repeatable, retyped, typed
 from .parameters import integer_of
 from .signatures import Signatures
 
@@ -92,6 +92,7 @@ def _total(function: Any) -> Signatures:
     def build(group: Group, node: Any) -> Any:
         if kind(node) == "other":
             return of_the_project(function.function, group, [node])
+        refuse_months([node])
         if kind(node) == "time":
             node = cast(node, datatypes.DURATION)
         if kind(node) not in {"integer", "numeric", "float", "duration"}:
@@ -153,11 +154,20 @@ def _continuous(group: Group, fraction: Any) -> Any:
 
 def _discrete(group: Group, fraction: Any) -> Any:
     values, count = _sorted_values(group, resolved)
+    return _chosen(group, values, call("pg3_percentile_place", INTEGER, count, fraction))
+
+
+def _mode(group: Group) -> Any:
+    values, _ = _sorted_values(group, resolved)
+    return _chosen(group, values, call("pg3_mode_place", INTEGER, values))
+
+
+def _chosen(group: Group, values: Any, place: Any) -> Any:
+    """Return one of the sorted values of WITHIN GROUP."""
     field = field_of_value(group.order[0].expression)
-    if field is datatypes.NUMERIC or kind_of_field(field) == "array":
-        raise unsupported("percentile_disc() of arrays, or of decimals whose places vary,")
-    chosen = Written("({0} ->> pg3_percentile_place({1}, {2}))", UNTYPED, values, count, fraction)
-    return containers.element_of(chosen, field)
+    if field is datatypes.NUMERIC or kind_of_field(field) in {"array", "json"}:
+        raise unsupported("percentile_disc() or mode() of arrays, of JSON, or of decimals whose places vary,")
+    return containers.element_of(Written("({0} ->> {1})", UNTYPED, values, place), field)
 
 
 def _named(function: str, field: Any = None) -> Callable[..., Any]:
@@ -186,8 +196,9 @@ AGGREGATES: Final[dict[str, Signatures]] = {
     "json_object_agg": {"any any": partial(_json_object, JSON)},
     "percentile_cont": {"float": _continuous},
     "percentile_disc": {"float": _discrete},
+    "mode": {"": _mode},
 }
-WITHIN_GROUP: Final = frozenset(("percentile_cont", "percentile_disc"))
+WITHIN_GROUP: Final = frozenset(("percentile_cont", "percentile_disc", "mode"))
 
 # ---- window functions
 

@@ -8,11 +8,10 @@ from typing import Any, Final
 from django.db import models
 from django.db.models import lookups
 
-from ...functions.times import DAY
 from ..expressions.types import MOMENTS, NUMBERS
 from . import datatypes
 from .conversions import adopted, common_field, converted, converts, equality_key, resolved
-from .datatypes import BOOLEAN, DURATION, field_of_value, shown
+from .datatypes import BOOLEAN, field_of_value, shown
 from .errors import invalid, unsupported
 from .nodes import Row, Written, all_of, any_of, is_volatile, kind, left_side, negated, repeatable
 
@@ -36,7 +35,7 @@ def no_operator(symbol: str, *nodes: Any) -> Exception:
 
 def _comparable(symbol: str, left: Any, *others: Any) -> list[Any]:
     """Return nodes that the ORM's lookups can compare. Those convert among numbers and among moments themselves."""
-    nodes = [_by_length(each) for each in (left, *others)]
+    nodes = [each.length(360) if kind(each) == "months" else each for each in (left, *others)]
     if len(nodes) == 2 and kind(nodes[0]) != kind(nodes[1]) and not {"unknown", "row"} & {*map(kind, nodes)}:
         nodes = [adopted(each, field_of_value(other)) for each, other in zip(nodes, reversed(nodes), strict=True)]
     known = [each for each in nodes if kind(each) not in {"unknown", "other"}]
@@ -49,11 +48,6 @@ def _comparable(symbol: str, left: Any, *others: Any) -> list[Any]:
     is_plain = datatypes.kind_of_field(field) in {*NUMBERS, "text"}
     kept = {*NUMBERS, *MOMENTS, "other"} if is_plain else {*NUMBERS, *MOMENTS}
     return [resolved(each) if kind(each) in kept else converted(each, field) for each in nodes]
-
-
-def _by_length(node: Any) -> Any:
-    """In a comparison, a month has 30 days."""
-    return Written(f"({{0}} * {30 * DAY} + {{1}})", DURATION, *node.operands) if kind(node) == "months" else node
 
 
 def compare(symbol: str, left: Any, right: Any) -> Any:

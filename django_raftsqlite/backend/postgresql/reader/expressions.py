@@ -66,7 +66,7 @@ def read_condition(tree: Tree | None, scope: Scope, context: str) -> Any:
 def _shallow(node: Any, scope: Scope) -> Any:
     """Return a node, or its finished SQL if it has grown too deep to be compiled in one piece with what follows."""
     compiler = scope.reading.compiler
-    if compiler is None or not is_deep(node, _LEVELS_AT_ONCE) or isinstance(node, Row | Months | moments.Age):
+    if compiler is None or not is_deep(node, _LEVELS_AT_ONCE) or isinstance(node, Row | Months):
         return node
     return like(
         node,
@@ -371,6 +371,10 @@ def _call(parts: Tree, scope: Scope) -> Any:
         _check_aggregate(name, parts)
         build, nodes = choose(name, signatures, nodes)
         return build(_group(parts, scope), *nodes)
+    return _call_on_one_row(name, nodes, parts, reading.connection)
+
+
+def _call_on_one_row(name: str, nodes: list[Any], parts: Tree, connection: Any) -> Any:
     if name in {"jsonb_set", "json_array_length"} and _has_sqlites_path(nodes):
         raise OnlyForSqlite
     if name == "like_escape":
@@ -383,7 +387,7 @@ def _call(parts: Tree, scope: Scope) -> Any:
     if any(each in parts for each in _OF_AGGREGATES):
         raise invalid(f"{name} is not an aggregate function")
     build, nodes = choose(name, signatures, nodes)
-    return build(reading.connection, *nodes) if name in moments.FUNCTIONS else build(*nodes)
+    return build(connection, *nodes) if name in moments.FUNCTIONS else build(*nodes)
 
 
 def _has_sqlites_path(nodes: list[Any]) -> bool:
@@ -428,7 +432,8 @@ def sort_term(node: Any, sort_by: Tree) -> Any:
         raise unsupported("ORDER BY ... USING")
     nulls = sort_by["sortby_nulls"].removeprefix("SORTBY_").lower()
     placed = {} if nulls == "nulls_default" else {nulls: True}
-    return models.OrderBy(resolved(node), descending=sort_by["sortby_dir"] == "SORTBY_DESC", **placed)
+    value = node.length(360) if kind(node) == "months" else resolved(node)
+    return models.OrderBy(value, descending=sort_by["sortby_dir"] == "SORTBY_DESC", **placed)
 
 
 def _terms(trees: list[Tree], scope: Scope) -> list[Any]:

@@ -20,7 +20,7 @@ from .containers import call
 from .conversions import as_text, cast, converted, resolved, unified
 from .datatypes import BIGINT, BOOLEAN, FLOAT, INTEGER, JSON, JSONB, TEXT, TEXTS, TSQUERY, TSVECTOR, field_of_value
 from .errors import unsupported
-from .nodes import Volatile, Written, kind, repeatable, typed
+from .nodes import Volatile, Written, kind, null, repeatable, typed
 from .parameters import integer_of, value_of
 from .patterns import without_collation
 from .signatures import Signatures
@@ -65,6 +65,21 @@ def _truncated(number: Any, places: Any = None) -> Any:
     return _rounded(operators.operate("-", number, rest), models.Value(count))
 
 
+def _bucket(value: Any, low: Any, high: Any, count: Any) -> Any:
+    """Return `width_bucket()`. The values beyond the two bounds get a bucket each."""
+    buckets = integer_of(count, "the count of width_bucket()")
+    if buckets is None:
+        return null(INTEGER)
+    if buckets <= 0:
+        raise DataError("count must be greater than zero")
+    kinds = set(map(kind, (value, low, high)))
+    field = datatypes.NUMERIC if "numeric" in kinds and "float" not in kinds else FLOAT
+    value, low, high = (converted(each, field) for each in (value, repeatable(low, "a bound"), high))
+    scaled = operators.operate("*", operators.operate("-", value, low), models.Value(buckets))
+    place = typed(functions.Floor(operators.operate("/", scaled, operators.operate("-", high, low))))
+    return Written(f"CAST(max(-1, min({{0}}, {buckets})) + 1 AS INTEGER)", INTEGER, place)
+
+
 def _power(base: Any, exponent: Any) -> Any:
     is_untyped = kind(base) == kind(exponent) == "unknown"
     return operators.operate("^", converted(base, FLOAT) if is_untyped else base, exponent)
@@ -99,6 +114,7 @@ _NUMBERS: Final[dict[str, Signatures]] = {
     "mod": {"any any": partial(operators.operate, "%")},
     "log": {**_LOG10, "numeric numeric": _django(functions.Log)},
     "log10": _LOG10,
+    "width_bucket": {"any any any integer": _bucket},
     "pi": {"": _django(functions.Pi, FLOAT)},
     "random": {"": partial(Volatile, "rand()", FLOAT)},
     "gen_random_uuid": {"": partial(Volatile, RANDOM_UUID, datatypes.UUID)},

@@ -19,7 +19,7 @@ from .containers import call
 from .conversions import cast, converted
 from .datatypes import DATE, DATETIME, DURATION, FLOAT, INTEGER, TEXT, TIMESTAMP, numeric
 from .errors import invalid, unsupported
-from .nodes import Months, Node, Written, constant, kind, null, retyped
+from .nodes import Months, Written, constant, kind, null, repeatable, retyped
 from .parameters import value_of
 from .signatures import Signatures
 
@@ -42,15 +42,15 @@ _TRUNCATED_BY_DJANGO: Final = ("year", "quarter", "month", "week", "day", "hour"
 _TRUNCATED: Final = (*_TRUNCATED_BY_DJANGO, "millisecond", "microsecond", "decade", "century")
 
 
-class Age(Node):
-    """The result of `age()`, which counts in years and months. Only its parts are supported."""
+class Age(Months):
+    """The result of `age()`, which counts in years and months."""
 
     def __init__(self, later: Any, earlier: Any) -> None:
-        super().__init__(datatypes.UNTYPED)
-        self.operands = later, earlier
+        self.moments = [repeatable(each, "age()") for each in (later, earlier)]
+        super().__init__(self.part("months", INTEGER), self.part("rest", DURATION))
 
-    def as_sql(self, compiler: Any, connection: Any) -> Any:  # noqa: ARG002 - Django's signature
-        raise unsupported("age(), unless extract() or date_part() takes a part of it,")
+    def part(self, unit: str, field: Any) -> Any:
+        return call("pg3_age_part", field, models.Value(unit), *self.moments)
 
 
 def interval(text: str, unit: str = "second") -> Any:
@@ -90,13 +90,15 @@ def _unit(node: Any, known: Any, function: str) -> str | None:
 
 
 def _extract(connection: Any, name: Any, value: Any) -> Any:
+    if kind(value) == "months" and str(value_of(name, "a unit of extract()")).lower() == "epoch":
+        value = value.length(365.25)
     value = _with_parts(value)
     found = "age" if isinstance(value, Age) else kind(value)
     unit = _unit(name, _PARTS.get(found, _PARTS["date"] | _OF_CLOCK), "extract")
     if unit is None:
         return null(datatypes.NUMERIC)
     if isinstance(value, Age):
-        return call("pg3_age_part", numeric(0), models.Value(unit), *value.operands)
+        return value.part(unit, numeric(0))
     zone = connection.timezone if found in {"datetime", "timestamp"} else None
     if unit == "dow":
         weekday = functions.Extract(value, "week_day", zone, output_field=INTEGER)
@@ -133,6 +135,20 @@ def _truncated(connection: Any, name: Any, value: Any) -> Any:
     if unit not in _TRUNCATED_BY_DJANGO:
         return call("date_trunc", field, models.Value(unit), value)
     return retyped(functions.Trunc(converted(value, DATETIME), unit, DATETIME, connection.timezone), field)
+
+
+def _binned(_connection: Any, stride: Any, value: Any, origin: Any) -> Any:
+    """Return `date_bin()`: the last moment up to the value that is a whole number of strides from the origin."""
+    if kind(stride) == "unknown" and (text := stride.value_now()) is not None:
+        stride = interval(text)
+    length = value_of(stride, "a stride of date_bin()") if kind(stride) == "duration" else None
+    if not isinstance(length, timedelta) or length <= timedelta():
+        raise unsupported("a stride of date_bin() that is no positive interval without months")
+    field = TIMESTAMP if {kind(value), kind(origin)} <= {"timestamp", "unknown"} else DATETIME
+    value, origin = (converted(each, field) for each in (repeatable(value, "date_bin()"), origin))
+    size = length // timedelta(microseconds=1)
+    rest = Written(f"(({{0}} %% {size} + {size}) %% {size})", DURATION, operators.operate("-", value, origin))
+    return operators.operate("-", value, rest)
 
 
 def _truncated_in_zone(connection: Any, name: Any, value: Any, zone: Any) -> Any:
@@ -217,8 +233,9 @@ def _age(_connection: Any, *moments: Any) -> Any:
     return Age(later[0] if later else converted(cast(now(), DATE), TIMESTAMP), earlier)
 
 
+_NOW: Final = ("now", "statement_timestamp", "transaction_timestamp", "clock_timestamp")
 FUNCTIONS: Final[dict[str, Signatures]] = {
-    **{name: {"": lambda _: now()} for name in ("now", "statement_timestamp")},
+    **{name: {"": lambda _: now()} for name in _NOW},
     "date": {"any": lambda _, value: cast(value, DATE)},
     "extract": {"text any": _extract},
     "date_part": {"text any": _date_part},
@@ -227,6 +244,7 @@ FUNCTIONS: Final[dict[str, Signatures]] = {
         "text datetime text": _truncated_in_zone,
         **dict.fromkeys(("text duration", "text time"), _no_truncated_interval),
     },
+    "date_bin": {"any any any": _binned},
     "timezone": {"text moment": _at_time_zone},
     "age": dict.fromkeys(("moment", "moment moment"), _age),
     "to_char": {

@@ -10,13 +10,14 @@ from django.db import models
 from django.db.models.expressions import Col
 from django.db.models.sql.where import AND, OR, WhereNode
 
+from ...functions.times import DAY
 from ..containers import kind_of
 from ..expressions import decimals
 from ..expressions.long_columns import wide_columns
 from ..expressions.rewriting import walk
 from ..expressions.sql import argument, call, fill, is_condition, ordinary
 from ..translations import Sql
-from .datatypes import BOOLEAN, JSONB, UNTYPED, field_of_value
+from .datatypes import BOOLEAN, DURATION, JSONB, UNTYPED, field_of_value
 from .errors import unsupported
 
 
@@ -110,6 +111,8 @@ decimals.EXACT_FORMS[Exact] = lambda node, compiler: node.write(compiler)
 class Unknown(Node):
     """A string literal or NULL, also as a parameter. It has no type yet."""
 
+    kind = "unknown"
+
     def __init__(self, typed: Callable[[Any], Any], value: Callable[[], Any]) -> None:
         super().__init__(UNTYPED)
         self._typed = typed
@@ -128,6 +131,8 @@ class Row(Node):
     A row ``is_optional`` if an outer join may leave it out.
     """
 
+    kind = "row"
+
     def __init__(self, members: Sequence[Any], names: Sequence[str] = (), *, is_optional: bool = False) -> None:
         super().__init__(UNTYPED)
         self.is_optional = is_optional
@@ -140,14 +145,24 @@ class Row(Node):
 
 
 class Months(Node):
-    """An interval with months, which has no fixed length. It is only added to a moment, or scaled by an integer."""
+    """An interval with months, which has no fixed length. It is added to a moment, compared, or a result."""
+
+    kind = "months"
 
     def __init__(self, months: Any, rest: Any) -> None:
         super().__init__(UNTYPED)
         self.operands = self.months, self.rest = months, rest
 
     def as_sql(self, compiler: Any, connection: Any) -> Any:  # noqa: ARG002 - Django's signature
-        raise unsupported("an interval with months or years, unless it is added to a date or a time,")
+        raise unsupported("this use of an interval with months or years, such as that of age(),")
+
+    def length(self, days_of_year: float) -> Any:
+        """Return a duration, in which each month beyond the whole years has 30 days.
+
+        A year has 360 days in PostgreSQL's comparisons, 365.25 in its epoch, and 365 for psycopg.
+        """
+        text = f"({{0}} / 12 * {int(days_of_year * DAY)} + {{0}} %% 12 * {30 * DAY} + {{1}})"
+        return Written(text, DURATION, *self.operands)
 
 
 class Resolved(models.ExpressionWrapper):  # type: ignore[type-arg]
@@ -162,9 +177,16 @@ class Resolved(models.ExpressionWrapper):  # type: ignore[type-arg]
 def kind(node: Any) -> str:
     """Return the kind of a node's type: a key of the table's ``KINDS``, "unknown", "other", "row" or "months"."""
     if isinstance(node, Unknown | Row | Months):
-        return type(node).__name__.lower()
+        return node.kind
     found = kind_of(node)
     return "text" if found == "unknown" else found
+
+
+def refuse_months(nodes: Sequence[Any]) -> None:
+    """Refuse an interval with months at a place that takes only other intervals here."""
+    for each in nodes:
+        if isinstance(each, Months):
+            each.as_sql(None, None)
 
 
 def constant(stored: Any, field: Any) -> Any:

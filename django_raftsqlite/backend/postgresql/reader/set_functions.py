@@ -45,6 +45,17 @@ def unnest(reading: Reading, array: Any) -> Source:
     return source, Relation(None, None, [Column("unnest", value), _place(alias)])
 
 
+def _side_by_side(reading: Reading, *arrays: Any) -> Source:
+    """Return `unnest()` of several arrays."""
+    texts = containers.call("json_array", UNTYPED, *(Written("({0} || '')", UNTYPED, each) for each in arrays))
+    source, alias = _walk(reading, "json_each", containers.call("pg3_array_zip", UNTYPED, texts))
+    columns = []
+    for place, array in enumerate(arrays):
+        value = Written(f"({{0}} ->> {place})", UNTYPED, _column(alias, "value"))
+        columns.append(Column("unnest", containers.element_of(value, field_of_value(array).base_field)))
+    return source, Relation(None, None, [*columns, _place(alias)])
+
+
 def _members(expected: str, field: Any, reading: Reading, document: Any) -> Source:
     """Return the elements of a JSON array, or the keys and values of an object. ``field`` is the values' type."""
     checked = Written(f"pg3_json_expect({{0}}, '{expected}')", JSONB, document)
@@ -139,7 +150,7 @@ def _rises(step: Any) -> bool:
 
 
 FUNCTIONS: Final[dict[str, Signatures]] = {
-    "unnest": {"array": unnest},
+    "unnest": {"array": unnest, "array array array ...": _side_by_side},
     "generate_series": dict.fromkeys(("any any", "any any any"), _series),
     "jsonb_array_elements": {"json": partial(_members, "array", JSONB)},
     "json_array_elements": {"json": partial(_members, "array", JSON)},

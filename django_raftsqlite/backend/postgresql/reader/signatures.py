@@ -12,8 +12,8 @@ from typing import Any, Final, TypeAlias
 from ..expressions.types import MOMENTS, NUMBERS
 from . import datatypes
 from .conversions import converted, converts
-from .errors import invalid
-from .nodes import kind, operand
+from .errors import invalid, unsupported
+from .nodes import kind, operand, refuse_months
 
 Signatures: TypeAlias = Mapping[str, Callable[..., Any]]
 """For each signature of a function, what builds its expression. The first signature that fits is chosen."""
@@ -35,6 +35,22 @@ _FIELDS: Final = {
     "array": datatypes.TEXTS,
 }
 _KEPT: Final = {"number": NUMBERS, "moment": MOMENTS, "array": ("array",)}
+_UNLISTED: Final = {
+    **dict.fromkeys(("percentile_cont", "percentile_disc"), ("array",)),
+    **dict.fromkeys(("btrim", "ltrim", "rtrim", "position", "string_agg"), ("binary binary",)),
+    **dict.fromkeys(("array_to_json", "row_to_json"), ("any boolean",)),
+    "array_position": ("any any integer",),
+    "md5": ("binary",),
+    "regexp_replace": ("text text text integer any ...",),
+    "setweight": ("any text array",),
+    "substring": ("text text text",),
+    "timezone": ("duration any", "text time"),
+    "to_timestamp": ("text text",),
+    "to_tsvector": ("json", "text json"),
+    "unaccent": ("text text",),
+    "width_bucket": ("any array",),
+}
+"""The further signatures that PostgreSQL has for some listed functions. They are refused, and not called missing."""
 
 
 def _wanted(signature: str, count: int) -> list[str] | None:
@@ -55,6 +71,12 @@ def _fits(node: Any, wanted: str) -> bool:
     return wanted == "any" or any(converts(kind(node), each) for each in _KEPT.get(wanted, (wanted,)))
 
 
+def _match(signature: str, nodes: Sequence[Any]) -> list[str] | None:
+    """Return the kind that a signature wants for each argument, or None if the arguments do not fit."""
+    wanted = _wanted(signature, len(nodes))
+    return wanted if wanted is not None and all(map(_fits, nodes, wanted)) else None
+
+
 def _argument(node: Any, wanted: str) -> Any:
     keeps_type = wanted == "any" or kind(node) in _KEPT.get(wanted, ())
     return operand(node) if keeps_type else converted(node, _FIELDS[wanted])
@@ -63,7 +85,10 @@ def _argument(node: Any, wanted: str) -> Any:
 def choose(name: str, signatures: Signatures, nodes: Sequence[Any]) -> tuple[Callable[..., Any], list[Any]]:
     """Return the builder for a call, and its converted arguments. Raise ProgrammingError if no signature fits."""
     for signature, build in signatures.items():
-        wanted = _wanted(signature, len(nodes))
-        if wanted is not None and all(map(_fits, nodes, wanted)):
+        if (wanted := _match(signature, nodes)) is not None:
             return build, list(map(_argument, nodes, wanted))
-    raise invalid(f"function {name}({', '.join(datatypes.shown(kind(each)) for each in nodes)}) does not exist")
+    refuse_months(nodes)
+    call = f"{name}({', '.join(datatypes.shown(kind(each)) for each in nodes)})"
+    if any(_match(each, nodes) is not None for each in _UNLISTED.get(name, ())):
+        raise unsupported(f"the function {call}")
+    raise invalid(f"function {call} does not exist")

@@ -21,6 +21,7 @@ from .conversions import resolved
 from .datatypes import field_of_value
 from .definitions import read_definition
 from .errors import OnlyForSqlite, Refused, naming, unsupported
+from .nodes import kind
 from .own_expressions import reading_within
 from .parameters import Guard, Parameters, bind, inlined
 from .parser import Tree, split
@@ -175,6 +176,9 @@ def read_statement(parsed: Parsed, params: Any, catalog: Catalog) -> _Plan:
 
 def _read_query(tree: Tree, scope: Scope) -> Statement:
     select = read_select(tree, scope)
+    if "months" in map(kind, select.nodes):
+        nodes = (each.node.length(365) if kind(each.node) == "months" else each.node for each in select.columns)
+        select = select.changed(columns=list(map(Column, (each.name for each in select.columns), nodes)))
     return Statement(select.result(), [Column(name, resolved(node)) for name, node in select.columns])
 
 
@@ -187,13 +191,13 @@ READERS: Final[dict[str, Callable[[Tree, Scope], Statement]]] = {
 
 
 def _prepared(parsed: Parsed, reading: Reading) -> Prepared:
-    kind, tree = split(parsed.trees[0])
+    name, tree = split(parsed.trees[0])
     verb = first_word(parsed.text)
     if verb in {"CREATE", "ALTER"}:
-        statement = Statement(read_definition(kind, tree, parsed.text, Scope(reading)))
-    elif kind in READERS:
+        statement = Statement(read_definition(name, tree, parsed.text, Scope(reading)))
+    elif name in READERS:
         with reading.connection.wrap_database_errors:
-            statement = READERS[kind](tree, Scope(reading))
+            statement = READERS[name](tree, Scope(reading))
     else:
         raise unsupported(f"the statement {verb}")
     sql, params = inlined(statement.sql)
