@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import weakref
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache, partial
 from itertools import chain, count, groupby
 from operator import attrgetter, itemgetter
@@ -476,6 +476,8 @@ class CursorWrapper(dbapi.Cursor):
 
     wrapper: DatabaseWrapper | None = None
     """Django's connection, whose setup the database must have."""
+    fields: Sequence[Any] = ()
+    """The types of the result's columns, if the reader has given them psycopg's values."""
     _fetched: Iterator[int] | None = None  # counts the rows of a site's SELECT
 
     def execute(self, query: str, params: Any = None) -> CursorWrapper:
@@ -485,7 +487,10 @@ class CursorWrapper(dbapi.Cursor):
         prepared = wrapper._prepare(query, params, wrapper)
         # On PostgreSQL, a statement outside of a transaction keeps its locks until it ends.
         is_alone = prepared.locks_rows and wrapper.autocommit and not self.connection.in_transaction
-        with transaction.atomic(wrapper.alias) if is_alone else contextlib.nullcontext():
+        needs_transaction = is_alone or (prepared.table_sql and not self.connection.in_transaction)
+        with transaction.atomic(wrapper.alias) if needs_transaction else contextlib.nullcontext():
+            if prepared.table_sql:
+                self._execute(prepared.table_sql, ())
             self._execute(prepared.sql, prepared.params)
             if prepared.description is not None:
                 self._present_as_psycopg(prepared, fetches_all=is_alone)
@@ -493,6 +498,7 @@ class CursorWrapper(dbapi.Cursor):
 
     def _present_as_psycopg(self, prepared: Any, *, fetches_all: bool) -> None:
         self.description = prepared.description
+        self.fields = prepared.fields
         rows = prepared.converted(self._rows, self.wrapper)
         self._fetched = count()
         self._rows = map(itemgetter(0), zip(list(rows) if fetches_all else rows, self._fetched, strict=False))
@@ -510,6 +516,7 @@ class CursorWrapper(dbapi.Cursor):
 
     def _execute(self, query: str, params: Any) -> CursorWrapper:
         wrapper = self.wrapper
+        self.fields = ()
         check_statement(self.connection, query, params)
         check_write(wrapper, query)
         sql, values = driver_style(query, params)

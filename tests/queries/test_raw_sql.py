@@ -616,8 +616,9 @@ def test_a_batch_is_raw_sql_too(databases: Databases) -> None:
         assert result.rowcount == 1
         (result,) = batches.execute(["UPDATE deal SET n = n WHERE id = 1 RETURNING price / 4, sold"])
         assert result.rows == [(D("2.5"), NOON)]
-        with pytest.raises(NotSupportedError):
-            batches.send(["UPDATE deal SET n = 1 WHERE code SIMILAR TO 'a'"])
+        for refused in ("UPDATE deal SET n = 1 WHERE code SIMILAR TO 'a'", "CREATE TABLE own AS SELECT * FROM deal"):
+            with pytest.raises(NotSupportedError):
+                batches.send([refused])
 
 
 def test_a_batch_knows_the_tables_that_it_creates_and_changes(databases: Databases) -> None:

@@ -10,21 +10,24 @@ from collections.abc import Iterator
 from contextlib import suppress
 from decimal import Decimal as D
 from typing import Any
+from uuid import UUID
 
 import pytest
 from django.db import DataError, IntegrityError, NotSupportedError, ProgrammingError, connection, models, transaction
 from django.db import migrations as ops
 from django.db.backends.utils import CursorWrapper
-from django.db.models import F, Func, OuterRef, Subquery, Sum
+from django.db.models import F, Func, OuterRef, Subquery, Sum, functions
 from django.db.models.expressions import RawSQL
 from django.db.models.lookups import GreaterThan
 from django.test.utils import CaptureQueriesContext
+from django.utils import timezone
 from psycopg import sql as composed
 
 from django_raftsqlite.backend.postgresql.reader import parser, sqlites, texts
 
 from .databases import Databases, as_default, rolled_back
 from .deals import KEY, MIDNIGHT, NOON, Deal, databases_with_deals, outcome
+from .declared import model_of
 from .migrating import applied, sql, tables
 from .test_raw_sql import locked_for_others
 
@@ -56,6 +59,8 @@ def here(databases: Databases) -> Iterator[None]:
         ("SELECT array_to_string(array_agg(price ORDER BY id), ' ') FROM deal", None),
         ("SELECT * FROM unnest(%s::numeric[], %s::uuid[], %s::float[])", [[D("1.5"), 2 * D("1.5")], [KEY], [1 / 3]]),
         ("SELECT age(sold, '2020-03-31 13:00') FROM deal ORDER BY 1, id", None),
+        ("SELECT '2001:0DB8::0001'::inet = '2001:db8::1'", None),
+        ("SELECT to_char(sold - interval '1 us', 'YYYYMMDD HH24:MI:SS'), to_char(day, 'DD MI') FROM deal", None),
         ("SELECT sum(clock), (SELECT n FROM deal WHERE id = 77) FROM deal", None),
         ("SELECT id FROM deal WHERE n <> 4 AND id = 3 AND 12 / (n - 4) < 0", None),
         ("SELECT array_append(%s, %s), INTERVAL '%s days'", [["a"], "b", 3]),
@@ -97,6 +102,9 @@ def test_an_error_has_postgresqls_class(databases: Databases, text: str, error: 
         ("UPDATE deal SET n = 1 RETURNING (SELECT max(n) FROM deal)", "the written table in RETURNING"),
         ("SELECT to_json(s) FROM deal LEFT JOIN (SELECT n + 1 AS k FROM tally) s ON k = id", "outer join's row"),
         ("SELECT to_timestamp('2026', 'YYYY')", r"the function to_timestamp\(unknown, unknown\)"),
+        ("SELECT key FROM deal, json_each(facts::json)", r"json_each\(\)"),
+        ("SELECT jsonb_object('{a}', '{1}')", r"jsonb_object\(\)"),
+        ("SELECT ctid FROM deal", "the system column ctid"),
         ("TRUNCATE deal", "the statement TRUNCATE"),
     ],
 )
@@ -156,6 +164,15 @@ def test_raw_gives_a_model_its_values_and_further_columns_psycopgs(databases: Da
     def ask() -> Any:
         (deal,) = Deal.objects.raw("SELECT *, sold - day AS since, price / 8 AS part FROM deal WHERE id = %s", [1])
         return [value for name, value in vars(deal).items() if name != "_state"]
+
+    assert databases.same(ask).error is None
+
+
+def test_raw_converts_no_column_to_the_type_of_the_field_of_its_name(databases: Databases) -> None:
+    def ask() -> Any:
+        columns = ("sold AT TIME ZONE 'Asia/Tokyo' AS sold", "sold::date AS sold", "price / 8 AS price")
+        deals = (Deal.objects.raw(f"SELECT id, {each} FROM deal WHERE id = 4")[0] for each in columns)
+        return [(each.sold, each.price) for each in deals]
 
     assert databases.same(ask).error is None
 
@@ -224,6 +241,112 @@ def test_the_queries_and_expressions_within_a_schema_are_read(databases: Databas
         return False
 
     assert databases.same(ask).value[1] == [True, False, True, False]
+
+
+@pytest.mark.parametrize("kind", ["", "TEMP"])
+def test_a_copy_of_a_table_keeps_its_types(databases: Databases, kind: str) -> None:
+    def ask() -> Any:
+        sql(
+            f"CREATE {kind} TABLE own AS SELECT *, ARRAY[day] AS days, price * n AS total FROM deal WHERE id < %s",
+            [5],
+        )
+        try:
+            sql(f"CREATE {kind} TABLE IF NOT EXISTS own AS SELECT * FROM deal")
+            return sql("SELECT *, price / 3, sold <= '2026-01-02' FROM own WHERE total > 0.6 OR id = 4 ORDER BY id")
+        finally:
+            sql("DROP TABLE own")
+
+    theirs, ours = databases.answers(ask)
+    assert ours.value == theirs.value and len(ours.value) == 2
+
+
+def test_a_copy_that_fails_leaves_no_table(databases: Databases) -> None:
+    assert (
+        databases.same(lambda: sql("CREATE TABLE own AS SELECT price / (n - 3) FROM deal")).text == "raises DataError"
+    )
+    assert databases.same(lambda: sql("SELECT * FROM own")).text == "raises ProgrammingError"
+
+
+def test_a_value_of_an_unknown_type_is_not_rounded_beside_an_integer(here: None) -> None:
+    with rolled_back():
+        sql("CREATE TABLE own AS SELECT id, price FROM deal /* sqlite */")
+        values = "coalesce(price, 0), greatest(price, 0), CASE WHEN id > 0 THEN price ELSE 0 END"
+        assert sql(f"SELECT {values} FROM own WHERE id = 4") == [(2.67,) * 3]
+        assert sql("SELECT price / 4 FROM own WHERE id = 1") == [(D("2.5"),)]
+
+
+def test_a_default_and_a_generated_column_have_the_type_of_their_column(databases: Databases) -> None:
+    columns = (
+        "a integer, b boolean DEFAULT 'false', at timestamptz DEFAULT ('2026-01-01'), span interval DEFAULT '1 day', "
+        "day date DEFAULT CURRENT_TIMESTAMP, g integer GENERATED ALWAYS AS (a * 1.5) STORED, token uuid"
+    )
+
+    def ask() -> Any:
+        with rolled_back():
+            sql(f"CREATE TABLE own ({columns})")
+            sql("INSERT INTO own (a, token) VALUES (3, %s), (3, %s)", [UUID(int=1), KEY])
+            return sql("SELECT b, at >= '2026-01-01', span, day = current_date, g, token FROM own ORDER BY token")
+
+    assert databases.same(ask).error is None
+
+
+def test_a_column_declared_jsonb_rounds_no_number(here: None) -> None:
+    with rolled_back():
+        sql("CREATE TABLE own (facts jsonb)")
+        for number in ("9007199254740993", "0.1"):
+            assert sql("INSERT INTO own VALUES (%s) RETURNING *", [number]) == [(number,)]
+        with pytest.raises(DataError, match="would be rounded"):
+            sql("INSERT INTO own VALUES (%s)", ["1" * 23])
+
+
+def test_a_constant_beside_undeclared_json_is_json(databases: Databases) -> None:
+    rows = Deal.objects.alias(x=RawSQL("facts -> 'a'", [])).filter(x="2").values_list("id")
+    assert databases.same(rows.all).value == [[2]]
+
+
+def wrapping(base: Any, template: str) -> Any:
+    def as_sql(self: Any, compiler: Any, connection: Any) -> Any:
+        text, params = base.as_sql(self, compiler, connection)
+        return template.format(text), params
+
+    return type("Wrapping", (base,), {"as_sql": as_sql})
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        wrapping(functions.TruncDate, "({} + 1)")("sold"),
+        wrapping(functions.TruncTime, "({} + interval '1 hour')")("sold"),
+        wrapping(functions.TruncMonth, "({} + interval '1 month')")("sold"),
+        wrapping(functions.TruncMonth, "({})::date")("day"),
+        wrapping(functions.ExtractMonth, "CEIL({} / 6)")("sold"),
+        wrapping(functions.ExtractIsoYear, "({})::int")("day"),
+        wrapping(functions.ExtractWeekDay, "({} * 2)")("sold"),
+        wrapping(functions.ExtractSecond, "({} + 1)")("clock"),
+        Func("span", template="extract(epoch FROM %(expressions)s)"),
+        F("sold") + RawSQL("interval '1 month'", [], models.DurationField()),
+        F("sold") - Func("n", template="%(expressions)s * interval '1 month'", output_field=models.DurationField()),
+    ],
+    ids=str,
+)
+def test_a_sites_sql_around_the_orms_times_has_postgresqls_meaning(databases: Databases, expression: Any) -> None:
+    with timezone.override("Asia/Tokyo"):
+        assert databases.same(lambda: Deal.objects.order_by("id").values_list(expression)).error is None
+
+
+def test_a_column_of_a_projects_field_has_the_type_that_it_declares(databases: Databases) -> None:
+    class Money(models.Field):
+        def db_type(self, connection: Any) -> str:
+            return "numeric(10, 2)"
+
+    def ask() -> Any:
+        sql(f"INSERT INTO {bill._meta.db_table} (cost) VALUES (10)")
+        third = list(bill.objects.values_list(Func("cost", template="%(expressions)s / 3")))
+        bill.objects.update(cost=RawSQL("cost / 3", []))
+        return third, bill.objects.extra(where=["cost = 3.33"]).count()
+
+    bill = model_of({"cost": Money()})
+    assert databases.same(ask, bill).value[1] == 1
 
 
 def test_the_list_of_postgresqls_functions_has_only_its_names(databases: Databases) -> None:
@@ -304,6 +427,37 @@ def test_the_orms_sql_may_come_back_within_a_statement(databases: Databases) -> 
         return found
 
     assert databases.same(ask).value == [[[2]], [[1]]]
+
+
+@pytest.mark.parametrize(
+    "rows",
+    [
+        lambda: Deal.objects.filter(code__icontains="E", price__gt=D("0.15")).values("id", "code", "price"),
+        lambda: Deal.objects.order_by("code").values("id", "code", "price")[:4],
+        lambda: Deal.objects.values("id", "code").annotate(price=Sum(F("price") * 3)),
+        lambda: Deal.objects.values("id", "code", "price").distinct().order_by("note"),
+        lambda: (
+            Deal.objects.filter(n=4).values("id", "code", "price").union(Deal.objects.values("n", "note", "price"))
+        ),
+    ],
+)
+def test_the_orms_select_leaves_the_sql_around_it_postgresqls(databases: Databases, rows: Any) -> None:
+    def ask() -> Any:
+        text, params = rows().query.sql_with_params()
+        chosen = f"SELECT id FROM ({text}) s WHERE code NOT LIKE %s"
+        return [
+            sql(f"SELECT %s, price / 7 FROM ({text}) s WHERE code NOT LIKE %s ORDER BY id, 2", [1, *params, "s%"]),
+            outcome(f"UPDATE deal SET price = price / 3 WHERE id IN ({chosen})", [*params, "s%"]),
+            Deal.objects.filter(id__in=RawSQL(chosen, [*params, "s%"])).order_by("id").values_list("id"),
+        ]
+
+    assert databases.same(ask).error is None
+
+
+def test_the_orms_select_is_sqlites_once_a_site_has_edited_it(here: None) -> None:
+    text, params = Deal.objects.filter(code__iexact="ÉMILE").values("price").query.sql_with_params()
+    assert sql(text, params) == [(D("0.20"),)]
+    assert sql(text.replace("SELECT", "SELECT id,"), params) == [(3, 0.2)]
 
 
 def test_a_site_without_sql_of_its_own_never_loads_the_parser(tmp_path: Any) -> None:

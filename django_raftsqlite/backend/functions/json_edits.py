@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable
+from decimal import Decimal
 from itertools import zip_longest
 from typing import Any, Final
 
@@ -120,6 +121,17 @@ def _zipped(text: str) -> str:
     return arrays.dump(list(map(list, zip_longest(*columns))))
 
 
+def _intact(text: str) -> str:
+    """Return a document, unless it is one number that a column declared `jsonb` would round."""
+    if text[:1] in "-0123456789" and Decimal(text) != Decimal(repr(float(text))) and not _is_int64(text):
+        raise DataError(f"the JSON number {text:.40} would be rounded, because SQLite stores it as a number")
+    return text
+
+
+def _is_int64(text: str) -> bool:
+    return text.lstrip("-").isdigit() and abs(Decimal(text)) < 2**63
+
+
 def _label(key: str | None) -> str:
     if key is None:
         raise DataError("null value not allowed for object key")
@@ -137,5 +149,6 @@ FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
     ("pg3_json_remove_path", 2): strict(_remove_path),
     ("pg3_json_strip_nulls", 1): strict(lambda text: jsonb.dump(_stripped(jsonb.parse(text)))),
     ("pg3_json_expect", 2): strict(_expect),
+    ("pg3_json_intact", 1): strict(_intact),
     ("pg3_json_label", 1): _label,
 }

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from datetime import date
 from functools import lru_cache, partial
 from typing import Any, Final
+from uuid import UUID
 
 from ...core.common.interruptions import InternalTimeoutError
 from ...core.exceptions import DataError, NotSupportedError
@@ -155,7 +156,13 @@ def _to_date(text: Any, template: Any) -> str:
         raise DataError(f"date/time field value out of range: {text!r:.80}") from None
 
 
+def _uuid_text(digits: str) -> str:
+    """Return a UUID's 32 digits, with hyphens if SQLite would take them for a number."""
+    return str(UUID(digits)) if re.fullmatch("[0-9]+(e[0-9]+)?", digits) else digits
+
+
 FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
     ("pg3_initcap", 1): strict(_initcap),
+    ("pg3_uuid_text", 1): strict(_uuid_text),
     ("pg3_to_date", 2): strict(_to_date),
 }

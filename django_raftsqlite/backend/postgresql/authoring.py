@@ -2,24 +2,34 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Any, Final
 
-from ..own_sql import MARK
+from ...core.sqlite.text import masked
 from .expressions.formulas import reader
+from .reader.embedded import labelled
 from .reader.errors import Refused
 from .reader.own_expressions import Compilation, reading_within
+from .reader.rows import Shape
 from .translations import Sql, Translation
 
 _PORTABLE: Final = frozenset(("_by_django", "_order", "_choice", "number", "window", "_order_in_window"))
-"""The translations whose SQL means the same to PostgreSQL, unless it names a function that only SQLite has."""
+"""The translations whose SQL means the same to PostgreSQL, unless it names what only SQLite has."""
+_STANDARD_CALLS: Final = frozenset(("COUNT", "MIN", "MAX", "SUM", "AVG", "EXISTS", "COALESCE"))
+
+
+def _is_standard(sql: str) -> bool:
+    """Return whether the ORM's SQL has no collation, no offset without a limit, and only calls that both know."""
+    text = masked(sql).upper()
+    return {*re.findall(r"(\w+)\(", text)} <= _STANDARD_CALLS and "COLLATE" not in text and "LIMIT -1" not in text
 
 
 class Authoring:
     """While a compiler executes, its statement is among the connection's ``own_statements``.
 
     SQL that a compiler hands out, as by ``sql_with_params()``, may come back within a site's statement. It can be
-    read with that statement if it is portable. Otherwise it gets the comment that says that it is SQLite's.
+    read with that statement if it is portable. Otherwise it gets a label; see :mod:`.reader.embedded`.
     """
 
     connection: Any
@@ -56,9 +66,13 @@ class Authoring:
             sql.error = self.compilation.refusal
         elif (own := self.connection.own_statements) is not None:
             own.append((sql, params))
-        elif self.compilation is not None and not self.compilation.is_portable and sql:
-            return f"{sql} {MARK}", params
+        elif sql and self.compilation is not None and not (self.compilation.is_portable and _is_standard(sql)):
+            return labelled(sql, reading_within(self, self._shapes)), params
         return sql, params
+
+    def _shapes(self) -> list[Shape]:
+        """Return the columns of the SELECT that this compiler has written. Other statements have none."""
+        return []
 
     def note_translation(self, translation: Translation) -> None:
         if translation.__name__ not in _PORTABLE:

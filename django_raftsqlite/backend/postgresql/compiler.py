@@ -14,6 +14,7 @@ from django.db.models.fields.related_lookups import RelatedExact
 from django.db.models.lookups import Exact, IntegerFieldExact
 from django.db.models.sql import compiler as django_compiler
 from django.db.models.sql.datastructures import BaseTable
+from django.db.models.sql.query import RawQuery
 from django.db.models.sql.where import WhereNode
 
 from ...core.common.properties import cached_property
@@ -28,13 +29,17 @@ from .expressions import types
 from .expressions.by_value import GroupingByValue
 from .expressions.formulas import djangos_field, reader
 from .expressions.memo import memo, with_memo
+from .expressions.rewriting import walk
 from .expressions.sql import fill
 from .expressions.wide_decimals import as_written
 from .grouping import GroupingByKeys, source_of_extremes
 from .guards import guarded, in_safe_order, sealed
 from .index_terms import with_index_terms
 from .inverted.narrowing import Narrowing
-from .reader.own_expressions import reading_within
+from .reader.datatypes import NUMERIC, field_for, field_of_value, kind_of_field
+from .reader.own_expressions import name_of_column, reading_within
+from .reader.rows import Shape
+from .reader.tables import with_known_type
 from .semi_joins import with_semi_joins
 from .shared_compilers import AggregatingExactly, KnowingForms, SelectingExactly, Updating
 from .shortcuts import Shortcut
@@ -92,15 +97,27 @@ class Translating(KnowingForms, Authoring, Narrowing, plain_compiler.WithinLimit
         return f"{column} = {value}", plain_compiler.Parameters(params)
 
     def get_converters(self, expressions: Any) -> Any:
+        if type(self.query) is RawQuery:
+            return self._converters_of_raw(expressions)
         if all(type(each) is Col or each is None for each in expressions):
             return super().get_converters(expressions)
         return reading_within(self, self._converters_of_computed, expressions)
 
+    def _converters_of_raw(self, columns: Any) -> Any:
+        """Leave the numbers and moments of ``raw()`` as the cursor gives them. They need not have a field's type."""
+        converters = super().get_converters(columns)
+        for place, field in enumerate(self.query.cursor.fields):
+            if place in converters and kind_of_field(field) in {*types.MOMENTS, "numeric", "float"}:
+                converters[place] = columns[place].get_db_converters(self.connection), columns[place]
+        return converters
+
     def _converters_of_computed(self, expressions: Any) -> Any:
         converters = super().get_converters(expressions)
         for place, (_, node) in converters.items():
-            if isinstance(djangos_field(node), DurationField) and types.type_of(node) == types.FLOAT:
-                converters[place] = [], node  # made from date_part() of a duration
+            # A site's SQL may make a number of a duration. Django still adds the converter of that field.
+            is_number = isinstance(djangos_field(node), DurationField) and types.type_of(node).kind in types.NUMBERS
+            if is_number and any(map(types.has_known_formula, walk(node))):
+                converters[place] = self.connection.ops.get_db_converters(node), node
         return converters
 
 
@@ -131,6 +148,7 @@ class SQLCompiler(
 
     - ``numbers_rows`` marks the inner query of ``distinct(*fields)``, which sets ``order_of_groups``.
     - ``needs_order`` is false for a part of a union whose order cannot matter.
+    - ``extra_select`` has the columns that Django adds to sort a DISTINCT.
     - ``is_sorted`` tells whether the SQL has an ORDER BY.
     - ``extremes_from`` is set if each MIN and MAX is a subquery, and holds the FROM and WHERE of those subqueries.
     """
@@ -139,9 +157,21 @@ class SQLCompiler(
     order_of_groups = ""
     needs_order = is_sorted = True
     extremes_from: Sql | None = None
+    extra_select: Any = ()
 
     def as_sql(self, with_limits: bool = True, with_col_aliases: bool = False) -> Any:
         return self.authored(self.cheapest, lambda: self._select(with_limits, with_col_aliases))
+
+    def _shapes(self) -> list[Shape]:
+        if self.query.distinct_fields or self.qualify:  # the SQL has other columns than this compiler
+            return []
+        shapes = [Shape(name_of_column(node, alias), field_of_value(node)) for node, _, alias in self.select]
+        if self.query.combinator:  # the other parts may have other places, or other kinds of numbers
+            common = {place: field_for(each) for place, each in self.column_types.items()}
+            fields = (common.get(place, each.field) for place, each in enumerate(shapes))
+            fields = (NUMERIC if kind_of_field(each) == "numeric" else each for each in fields)
+            return [Shape(each.name, field) for each, field in zip(shapes, fields, strict=True)]
+        return shapes + [Shape("?column?", field_of_value(node)) for node, _, _ in self.extra_select]
 
     def _select(self, with_limits: bool, with_col_aliases: bool) -> Any:
         query = self.query
@@ -155,6 +185,7 @@ class SQLCompiler(
             return reading_within(self, self.pre_sql_setup, with_col_aliases)
         self.extremes_from = None
         extra_select, order_by, group_by = super().pre_sql_setup(with_col_aliases)
+        self.extra_select = extra_select
         if self.numbers_rows:
             return self._number_rows(order_by, group_by)
         if not (self.needs_order or self.qualify):
@@ -251,11 +282,17 @@ class SQLInsertCompiler(_Writing, plain_compiler.InsertingPlainRows):
         return statements
 
 
+def _updated(field: Any, value: Any, connection: Any) -> Any:
+    """Return the new value of a column. A site's own SQL is fitted to the column of a project's field too."""
+    is_formula = hasattr(value, "resolve_expression") and types.has_known_formula(value)
+    return assigned(with_known_type(field, connection) if is_formula else field, value, connection)
+
+
 class SQLUpdateCompiler(Updating, _Writing, django_compiler.SQLUpdateCompiler):
     """The compiler of UPDATE."""
 
     def as_sql(self) -> Any:  # type: ignore[override]
-        return self.authored(self._bound, self.assigning_sql, super().as_sql, assigned)
+        return self.authored(self._bound, self.assigning_sql, super().as_sql, _updated)
 
 
 class SQLDeleteCompiler(FollowingChains, _Writing, django_compiler.SQLDeleteCompiler):

@@ -23,13 +23,14 @@ Translation: TypeAlias = Callable[[Any, Any], "Sql | None"]
 """A function of a node and a compiler that returns the node's SQL, or None to leave it to the next one."""
 
 ORDER: Final = (
-    # JSON and arrays come first, because the translations of scalars would take their stored text for text.
+    # A site's own SQL may decide what a whole comparison means.
+    "expressions.own_sql",
+    # JSON and arrays come next, because the translations of scalars would take their stored text for text.
     "expressions.collecting",
     "expressions.by_value",
     "expressions.containers",
     "expressions.json",
     # Each of these takes the nodes of its own types.
-    "expressions.own_sql",
     "collation.expressions",
     "expressions.float4",
     "expressions.wide_decimals",

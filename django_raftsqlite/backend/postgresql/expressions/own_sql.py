@@ -7,12 +7,12 @@ from typing import Any
 
 from django.db import models
 from django.db.models import lookups
-from django.db.models.expressions import Col, ExpressionList
+from django.db.models.expressions import Col, CombinedExpression, DurationExpression, ExpressionList
 from django.db.models.sql.where import ExtraWhere
 
 from ...compiler import WithinLimits
 from ..containers import field_of
-from ..reader.nodes import Row
+from ..reader.nodes import Months, Row, kind
 from ..reader.values import as_sqlites
 from ..translations import Sql, has_sql_for_sqlite, is_sites, translates
 from . import formulas, types
@@ -49,15 +49,27 @@ def _as_written(node: Any, compiler: Any) -> Sql:
 
 @translates(*COMPARISONS)
 def _with_rows(node: Any, compiler: Any) -> Sql | None:
-    """Read a whole comparison if a site's SQL gives it a row, or the list or the subquery of `in`."""
+    """Read a whole comparison if a site's SQL gives it a row, an undeclared container, or the set of `in`."""
     lhs = types.without_wrappers(node.lhs)
     rhs = types.without_wrappers(node.rhs)
     left, right = map(types.formula_of, (lhs, rhs))
     has_set = right is not None and isinstance(node, lookups.In)
-    if not (has_set or isinstance(left, Row) or isinstance(right, Row)):
+    # Without a field, Django passes a constant as it is, and PostgreSQL reads it as JSON or as an array.
+    is_container = left is not None and kind(left) in {"json", "array"}
+    has_literal = is_container and type(formulas.djangos_field(lhs)) is models.Field
+    if not (has_set or has_literal or isinstance(left, Row) or isinstance(right, Row)):
         return None
     formula = formulas.reader.get().read(replaced(node, lhs=lhs, rhs=rhs))
     return None if formula is None else ordinary(formula, compiler)
+
+
+@translates(CombinedExpression, DurationExpression)
+def _with_months(node: Any, compiler: Any) -> Sql | None:
+    """Read a whole sum if a site's SQL gives it an interval with months, which has no value of its own here."""
+    lhs, rhs = map(types.without_wrappers, (node.lhs, node.rhs))
+    if not any(isinstance(types.formula_of(each), Months) for each in (lhs, rhs)):
+        return None
+    return ordinary(formulas.reader.get().read(replaced(node, lhs=lhs, rhs=rhs)), compiler)
 
 
 @translates(lookups.In, lookups.Range)

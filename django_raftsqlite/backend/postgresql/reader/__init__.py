@@ -11,6 +11,7 @@ The ways in:
 - ``own_expressions`` reads a ``RawSQL``, or a class with its own SQL. ``stand_ins`` gets that SQL from the class.
 - ``arithmetic`` reads a template that computes a decimal, which is all that the SQLite setup needs.
 - ``examining`` says what would happen to a text, without a database, for ``raft assess``.
+- ``embedded`` finds the ORM's SELECT within a site's SQL.
 - ``sqlites`` recognizes SQLite's SQL, which runs unchanged.
 
 From the text to Django's expressions:

@@ -44,9 +44,8 @@ def _comparable(symbol: str, left: Any, *others: Any) -> list[Any]:
             raise no_operator(symbol, known[0], each)
     field = common_field(nodes, "the compared")
     field = datatypes.JSONB if datatypes.kind_of_field(field) == "json" else field
-    # SQLite itself compares a value of an unknown type with a number or a text. A cast could round it.
-    is_plain = datatypes.kind_of_field(field) in {*NUMBERS, "text"}
-    kept = {*NUMBERS, *MOMENTS, "other"} if is_plain else {*NUMBERS, *MOMENTS}
+    # SQLite itself compares a value of an unknown type with a text. A cast would keep it from using an index.
+    kept = {*NUMBERS, *MOMENTS, "other"} if field is datatypes.TEXT else {*NUMBERS, *MOMENTS}
     return [resolved(each) if kind(each) in kept else converted(each, field) for each in nodes]
 
 

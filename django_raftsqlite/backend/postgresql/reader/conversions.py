@@ -59,6 +59,8 @@ def common_field(nodes: Sequence[Any], context: str) -> Any:
     fields = [field_of_value(each) for each in nodes if _checked_kind(each) not in {"unknown", "other"}]
     if not fields:
         return UNTYPED if "other" in map(kind, nodes) else TEXT
+    if "other" in map(kind, nodes) and all(kind_of_field(each) in NUMBERS for each in fields):
+        return UNTYPED  # a cast might round that value
     if all(kind_of_field(each) == "array" for each in fields):
         return datatypes.array_of(_common([each.base_field for each in fields], context, pads=True))
     found = _common(fields, context)
@@ -246,4 +248,12 @@ def assignment(node: Any, column: Any) -> Any:
         node = converted(node, JSONB if target == "json" else field)
     elif target == "text":
         node = as_text(node)
-    return assigned_expression(column, resolved(node))
+    node = assigned_expression(column, resolved(node))
+    if may_become_number(column):
+        return Written("pg3_uuid_text({0})" if target == "uuid" else "pg3_json_intact({0})", TEXT, node)
+    return node
+
+
+def may_become_number(column: Any) -> bool:
+    """Return whether a column of texts has a declared type for which SQLite makes numbers of digits."""
+    return getattr(column, "declared_type", None) in {"uuid", "json", "jsonb"}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from decimal import Decimal
 from typing import Any, Final
 
@@ -13,9 +14,21 @@ from django.db.models.expressions import Col
 from ..expressions import decimals
 from ..expressions.rewriting import is_deep
 from ..expressions.sql import fill
+from ..expressions.types import column_field
+from ..translations import Sql
 from . import aggregates, comparisons, containers, datatypes, functions, moments, operators, patterns, subqueries
 from .aggregates import Frame, Group, Over
-from .conversions import cast, common_field, condition, converted, equality_key, resolved, unified
+from .conversions import (
+    assignment,
+    cast,
+    common_field,
+    condition,
+    converted,
+    equality_key,
+    may_become_number,
+    resolved,
+    unified,
+)
 from .datatypes import BOOLEAN, TEXT, UNTYPED
 from .errors import OnlyForSqlite, invalid, only_known, unsupported
 from .nodes import (
@@ -117,6 +130,14 @@ def plain_value(tree: Tree, scope: Scope, spell: Speller) -> Any:
     if "A_Const" in tree:
         return spell(constant_value(tree["A_Const"]), scope.reading.connection)
     raise Unfit
+
+
+def assigned_sql(tree: Tree, column: Any, scope: Scope, spell: Speller | None = None) -> Sql:
+    """Return the SQL of a column's new value. ``spell`` is the column's speller, if the caller has it already."""
+    with suppress(Unfit):
+        if not may_become_number(column):
+            return "%s", [plain_value(tree, scope, spell or speller(column_field(column), is_assigned=True))]
+    return value_sql(assignment(read(tree, scope), column), scope.reading.compiler)
 
 
 # ---- operators

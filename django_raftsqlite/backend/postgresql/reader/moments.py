@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from datetime import UTC, timedelta
 from typing import Any, Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
@@ -182,7 +183,16 @@ def _zone_name(name: str) -> str:
     raise unsupported(f"the time zone {name!r:.60}, unlike 'UTC' and names such as 'Europe/Berlin',")
 
 
+_DIGITS: Final = {"YYYY": "%Y", "MM": "%m", "DD": "%d", "HH24": "%H", "MI": "%M", "SS": "%S"}
+_ONLY_DIGITS: Final = re.compile(rf"(?:({'|'.join(_DIGITS)})(?!\1)|[-/.: ])+")
+"""The formats that consist of those parts and of separators. "DDDD" and "SSSS" mean other parts."""
+
+
 def _moment_to_char(connection: Any, value: Any, pattern: Any) -> Any:
+    text = pattern.value if isinstance(pattern, models.Value) else None
+    if text and _ONLY_DIGITS.fullmatch(text):  # SQLite writes these many times faster. It would round a fraction.
+        for_sqlite = re.sub("|".join(_DIGITS), lambda found: _DIGITS[found[0]], text)
+        return Written("strftime({0}, substr({1}, 1, 19))", TEXT, models.Value(for_sqlite), value)
     zone = None if kind(value) == "timestamp" else connection.timezone_name
     return call("pg3_to_char", TEXT, value, pattern, models.Value(zone, TEXT))
 

@@ -88,6 +88,7 @@ def operate_on_one(symbol: str, node: Any) -> Any:
 def _arithmetic(symbol: str, left: Any, right: Any) -> Any:
     if "months" in {kind(left), kind(right)}:
         return _with_months(symbol, left, right)
+    left, right = map(_as_number, (left, right))
     if {kind(left), kind(right)} in ({"other"}, {"other", "integer"}) and symbol not in "^#":
         # SQLite computes with a value of an unknown type, which may be an integer or a float.
         return Written(f"({{0}} {_CONNECTORS[symbol]} {{1}})", UNTYPED, left, right)
@@ -101,6 +102,12 @@ def _arithmetic(symbol: str, left: Any, right: Any) -> Any:
         left, right = (Cast(each, DURATION) if kind(each) == "time" else each for each in (left, right))
     found = typed(CombinedExpression(left, _CONNECTORS[symbol], right))
     return Written(f"({{0}} / {DAY})", INTEGER, found) if kinds == ("date", "date") else found
+
+
+def _as_number(node: Any) -> Any:
+    """Return an operand of arithmetic. SQLite's own CREATE TABLE AS declares a column of decimals as NUM."""
+    is_decimal = getattr(getattr(node, "target", None), "declared_type", None) == "num" and kind(node) == "other"
+    return converted(node, datatypes.NUMERIC) if is_decimal else node
 
 
 def _exists(symbol: str, left: str, right: str) -> bool:

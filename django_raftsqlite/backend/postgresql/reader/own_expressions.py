@@ -19,22 +19,22 @@ from ...own_sql import is_marked
 from ..expressions import types
 from ..expressions.formulas import is_inferred, reader
 from ..expressions.rewriting import walk
-from ..expressions.sql import fill
 from ..translations import has_sql_for_postgresql, has_sql_for_sqlite, is_sites
 from . import sqlites
 from .conversions import resolved
 from .datatypes import TEXT, UNTYPED
+from .embedded import table_of, taken_apart
 from .errors import OnlyForSqlite, invalid, naming
 from .expressions import read
 from .nodes import Row, kind, operand, retyped
 from .parameters import Parameters
 from .parser import Tree
-from .rows import name_at, shape_of
-from .scopes import Column, OpenRelation, Reading, Relation, Scope, TableRelation
+from .rows import shape_of
+from .scopes import Column, OpenRelation, Reading, Relation, Scope, TableRelation, plain_column
 from .selects import read_select
 from .sources import Cte
 from .stand_ins import Recorder
-from .tables import Catalog, Table, key_of, models_by_table
+from .tables import Catalog, Table, key_of, models_by_table, with_known_type
 from .texts import Parsed, Store, parse_with, tuples_among, values_of
 
 _ONE_VALUE: Final = frozenset(("targetList", "limitOption", "op"))
@@ -159,6 +159,7 @@ class OwnExpressions:
         if not is_sites(node) or not self._is_for_postgresql(node):
             return False
         sql, params = Recorder(self.compiler, lambda _: False).write(node)
+        sql, _ = taken_apart(sql, params)
         if is_marked(sql):
             return False
         try:
@@ -169,6 +170,7 @@ class OwnExpressions:
         return not sqlites.names_sqlites([tree], connection, partial(sqlites.is_projects, connection))
 
     def _formula(self, sql: str, params: Any, recorder: Recorder) -> Any:
+        sql, selects = taken_apart(sql, params)
         if is_marked(sql):
             return None
         connection = self.compiler.connection
@@ -178,8 +180,10 @@ class OwnExpressions:
             raise OnlyForSqlite
         parameters = Parameters(values_of(params, parsed.keys), connection, is_kept=False)
         reading = Reading(connection, self.compiler, parameters, Catalog(connection), read_select, is_projects, True)
+        scope = self._with_operands(self._scope(reading), recorder)
+        scope.ctes |= {name: each.as_table(parameters) for name, each in selects.items()}
         with connection.wrap_database_errors:
-            found = read(tree, self._with_operands(self._scope(reading), recorder))
+            found = read(tree, scope)
         return found if isinstance(found, Row) else resolved(found) if kind(found) != "unknown" else _untyped(found)
 
     # ---- the names that the text can see
@@ -201,7 +205,7 @@ class OwnExpressions:
     def _with_operands(self, outer: Scope, recorder: Recorder) -> Scope:
         by_table: dict[str | None, list[Column]] = {}
         for (*table, name), node in recorder.operands.items():
-            by_table.setdefault(table[0] if table else None, []).append(Column(name, _as_operand(node)))
+            by_table.setdefault(table[0] if table else None, []).append(Column(name, self._operand(node)))
         relations = [Relation(table, table, columns) for table, columns in by_table.items()]
         for each in relations:
             each.is_visible = each.name is None
@@ -209,6 +213,11 @@ class OwnExpressions:
         scope = outer.inner(relations)
         scope.ctes = {name: self._rows_of(query) for name, query in recorder.queries.items()}
         return scope
+
+    def _operand(self, node: Any) -> Any:
+        """Return an operand. A column of a project's own class of field gets the type that it declares."""
+        known = with_known_type(node.target, self.compiler.connection) if type(node) is Col else None
+        return _as_operand(node) if known is None or known is node.target else plain_column(node.alias, known)
 
     def _rows_of(self, query: Any) -> Cte:
         """Return one of the ORM's subqueries as a table."""
@@ -218,15 +227,15 @@ class OwnExpressions:
         compiler = query.get_compiler(connection=self.compiler.connection, elide_empty=False)
         sql = compiler.as_sql()
         selected = compiler.select[: compiler.col_count]
-        shapes = [shape_of(Column(alias or _column_name(node), node), compiler) for node, _, alias in selected]
+        shapes = [shape_of(Column(name_of_column(node, alias), node), compiler) for node, _, alias in selected]
         if query.combinator:
             shapes = [each._replace(is_exact=False) for each in shapes]
-        names = ", ".join(map(name_at, range(len(shapes))))
-        return Cte(fill(f'(WITH "the rows"({names}) AS ({{0}}) SELECT * FROM "the rows")', sql), shapes)
+        return table_of(sql, shapes)
 
 
-def _column_name(node: Any) -> str:
-    return str(node.target.column) if isinstance(node, Col) else ""
+def name_of_column(node: Any, alias: str | None) -> str:
+    """Return the name of a column that the ORM selects."""
+    return alias or (str(node.target.column) if isinstance(node, Col) else "?column?")
 
 
 def _untyped(literal: Any) -> Any:

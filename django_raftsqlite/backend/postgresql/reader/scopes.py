@@ -14,13 +14,14 @@ from django.db.models.sql.datastructures import BaseTable
 from ....core.sqlite.text import folded, quoted
 from ..expressions import types
 from . import datatypes
-from .errors import OnlyForSqlite, invalid
+from .errors import OnlyForSqlite, invalid, unsupported
 from .nodes import Compiled, Row, Written
 from .parameters import Parameters
 from .parser import Tree
 from .tables import Catalog, Table, key_of, named
 
 _ROWIDS = frozenset(("rowid", "_rowid_", "oid"))
+_SYSTEM_COLUMNS = frozenset(("ctid", "xmin", "xmax", "cmin", "cmax", "tableoid"))
 
 
 def sql_name(name: str) -> str:
@@ -225,6 +226,8 @@ class Scope:
             return found[0]
         if folded(names[-1]) in _ROWIDS:
             raise OnlyForSqlite
+        if names[-1] in _SYSTEM_COLUMNS:
+            raise unsupported(f"the system column {names[-1]}")
         if self.reading.is_embedded:
             return untyped_column(*names)
         raise invalid(f'column "{".".join(names)}" does not exist')

@@ -11,7 +11,7 @@ from contextlib import ExitStack, closing
 from typing import Any
 
 import apsw
-from django.db import DatabaseError
+from django.db import DatabaseError, NotSupportedError
 
 from ....core.common.interruptions import suppress
 from ....core.common.unhooked import UnhookedConnection
@@ -43,6 +43,13 @@ class _Rehearsal:
         return definition_in(self._copy, table)
 
 
+def _single(prepared: Prepared) -> Prepared:
+    """Refuse what needs two statements, since a batch might run the second although the first has failed."""
+    if prepared.table_sql:
+        raise NotSupportedError("In a batch, CREATE TABLE AS takes only integers, floats and texts. Use a cursor.")
+    return prepared
+
+
 def prepare_all(statements: Sequence[tuple[str, Any]], connection: Any) -> list[Prepared | DatabaseError]:
     """Return each statement as SQLite must run it, or the error that its reading has raised."""
     found: list[Prepared | DatabaseError] = []
@@ -50,7 +57,7 @@ def prepare_all(statements: Sequence[tuple[str, Any]], connection: Any) -> list[
     with ExitStack() as stack:
         for sql, params in statements:
             try:
-                prepared = prepare(sql, params, connection, rehearsal.define if rehearsal else None)
+                prepared = _single(prepare(sql, params, connection, rehearsal.define if rehearsal else None))
             except DatabaseError as error:
                 found.append(error)
                 continue

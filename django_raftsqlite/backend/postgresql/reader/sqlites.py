@@ -144,11 +144,25 @@ def _is_random(tree: Tree) -> bool:
 
 def _is_sqlites_call(name: str, arguments: list[Tree], connection: Any) -> bool:
     has_path = name in _WITH_PATHS and any(map(_is_path, arguments[1:2]))
-    if has_path or name in _NAMESAKES or name.startswith("pragma_"):
+    if has_path or name.startswith("pragma_"):
         return True
+    if name in _NAMESAKES:
+        return not any(_is_postgresqls_argument(name, each) for each in arguments[:1])
     if name in SIGNATURES or name in functions.OF_DJANGO:
         return name in _WITH_MORE_ARGUMENTS and not takes(SIGNATURES[name], len(arguments))
     return name not in postgresqls_functions() and name in registered(connection).all
+
+
+def _is_postgresqls_argument(function: str, tree: Tree) -> bool:
+    """Return whether the first argument of a namesake is an array or a `json`, which only PostgreSQL has."""
+    if "TypeCast" in tree:
+        return "arrayBounds" in (type_name := tree["TypeCast"]["typeName"]) or name_of(type_name["names"]) == "json"
+    return "A_ArrayExpr" in tree or (function.endswith("_object") and _string(tree).startswith("{"))
+
+
+def _string(tree: Tree) -> str:
+    """Return the value of a string literal, or an empty text for any other tree."""
+    return str(tree.get("A_Const", {}).get("sval", {}).get("sval", ""))
 
 
 def is_path(text: Any) -> bool:
@@ -157,4 +171,4 @@ def is_path(text: Any) -> bool:
 
 
 def _is_path(tree: Tree) -> bool:
-    return is_path(tree.get("A_Const", {}).get("sval", {}).get("sval"))
+    return is_path(_string(tree))

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
+from django.conf import settings
 from django.db import models
 from django.db.backends.base.operations import BaseDatabaseOperations
 from django.db.models import expressions
@@ -85,6 +87,50 @@ def _lookup_cast(lookup_type: str, _internal_type: str | None = None) -> str:
     return "UPPER(%s::text)" if lookup_type in {"iexact", "icontains", "istartswith", "iendswith"} else sql
 
 
+_EXTRACTS: Final = {
+    "week_day": "EXTRACT(DOW FROM {}) + 1",
+    "iso_week_day": "EXTRACT(ISODOW FROM {})",
+    "second": "FLOOR(EXTRACT(SECOND FROM {}))",
+}
+
+
+def _in_zone(sql: str, params: Any, zone: str | None) -> tuple[str, tuple[Any, ...]]:
+    return (f"{sql} AT TIME ZONE %s", (*params, zone)) if zone and settings.USE_TZ else (sql, tuple(params))
+
+
+def _part(unit: str, sql: str, params: Any, zone: str | None = None) -> tuple[str, tuple[Any, ...]]:
+    if not unit.isidentifier():
+        raise ValueError(f"Invalid lookup type: {unit!r}")
+    sql, params = _in_zone(sql, params, zone)
+    return _EXTRACTS.get(unit, f"EXTRACT({unit.replace('_', '')} FROM {{}})").format(sql), params
+
+
+def _truncated(unit: str, sql: str, params: Any, zone: str | None = None) -> tuple[str, tuple[Any, ...]]:
+    sql, params = _in_zone(sql, params, zone)
+    return f"DATE_TRUNC(%s, {sql})", (unit, *params)
+
+
+def _local(type_name: str, sql: str, params: Any, zone: str | None) -> tuple[str, tuple[Any, ...]]:
+    sql, params = _in_zone(sql, params, zone)
+    return f"({sql})::{type_name}", params
+
+
+def _difference(field_type: str, left: Sql, right: Sql) -> tuple[str, tuple[Any, ...]]:
+    sql = f"({left[0]} - {right[0]})"
+    return f"(interval '1 day' * {sql})" if field_type == "DateField" else sql, (*left[1], *right[1])
+
+
+_ON_TIMES: Final[dict[str, Any]] = {
+    **dict.fromkeys(("date_extract_sql", "datetime_extract_sql", "time_extract_sql"), _part),
+    **dict.fromkeys(("date_trunc_sql", "datetime_trunc_sql"), _truncated),
+    "time_trunc_sql": lambda *arguments: _local("time", *_truncated(*arguments), None),
+    "datetime_cast_date_sql": partial(_local, "date"),
+    "datetime_cast_time_sql": partial(_local, "time"),
+    "subtract_temporals": _difference,
+}
+"""The operations that a subclass of Extract or Trunc calls through ``super().as_sql()``."""
+
+
 class Recorder(_StandIn):
     """The compiler that stands for PostgreSQL's, with its ``connection``.
 
@@ -100,6 +146,7 @@ class Recorder(_StandIn):
             real.ops,
             **{f"adapt_{kind}field_value": _same for kind in kinds},
             adapt_json_value=lambda value, encoder: JsonText(json.dumps(value, cls=encoder)),
+            **_ON_TIMES,
             check_expression_support=_same,
             combine_expression=lambda *parts: BaseDatabaseOperations.combine_expression(real.ops, *parts),
             compiler=lambda _name: self._compiler_of,

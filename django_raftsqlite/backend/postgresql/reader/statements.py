@@ -19,7 +19,8 @@ from ..expressions.wide_decimals import rounds
 from . import results, sqlites
 from .conversions import resolved
 from .datatypes import field_of_value
-from .definitions import read_definition
+from .definitions import read_definition, read_table_as
+from .embedded import Embedded, taken_apart
 from .errors import OnlyForSqlite, Refused, naming, unsupported
 from .nodes import kind
 from .own_expressions import reading_within
@@ -38,13 +39,17 @@ _MOST_PLANS: Final = 16
 
 
 class Prepared(NamedTuple):
-    """What to give SQLite, in Django's style. A result has a ``description`` and ``fields``, if the text was read."""
+    """What to give SQLite, in Django's style. A result has a ``description`` and ``fields``, if the text was read.
+
+    ``table_sql`` creates the table that ``sql`` fills, if the statement was a CREATE TABLE AS.
+    """
 
     sql: str
     params: Any
     description: tuple[Described, ...] | None = None
     fields: Sequence[Any] = ()
     locks_rows: bool = False
+    table_sql: str = ""
 
     def converted(self, rows: Iterable[Any], connection: Any) -> Iterator[Any]:
         """Yield the result's rows with psycopg's values."""
@@ -107,14 +112,15 @@ def prepare(sql: str, params: Any, connection: Any, define: Define | None = None
         with suppress(Unfit):
             if plan.is_current(connection):
                 return plan.bound(sql, params, connection)
-    if sqlites.says_so(sql):
+    outer_sql, selects = taken_apart(sql, params)
+    if sqlites.says_so(outer_sql):
         plan = _Plan(None)
         is_kept = True
     elif first_word(sql) == "EXPLAIN":
         return _explained(sql, params, connection)
     else:
         with naming(sql):
-            plan, is_kept = _planned(sql, params, Catalog(connection, define or local_definition))
+            plan, is_kept = _planned(outer_sql, params, Catalog(connection, define or local_definition), selects)
     if is_kept and has_todays_tables:
         _plans.put(key, (plan, *plans)[:_MOST_PLANS], len(sql) + len(plan.prepared.sql if plan.prepared else ""))
     return plan.bound(sql, params, connection)
@@ -131,10 +137,10 @@ def _explained(sql: str, params: Any, connection: Any) -> Prepared:
     return Prepared(sql[:start] + prepared.sql, prepared.params)
 
 
-def _planned(sql: str, params: Any, catalog: Catalog) -> tuple[_Plan, bool]:
+def _planned(sql: str, params: Any, catalog: Catalog, selects: Mapping[str, Embedded]) -> tuple[_Plan, bool]:
     """Return the plan for a text and these parameters, and whether it may be kept."""
     try:
-        parsed = parse_with(sql, params)
+        parsed = parse_with(sql, params)._replace(selects=selects)
     except OnlyForSqlite:
         return _Plan(None), True
     try:
@@ -193,17 +199,23 @@ READERS: Final[dict[str, Callable[[Tree, Scope], Statement]]] = {
 def _prepared(parsed: Parsed, reading: Reading) -> Prepared:
     name, tree = split(parsed.trees[0])
     verb = first_word(parsed.text)
-    if verb in {"CREATE", "ALTER"}:
-        statement = Statement(read_definition(name, tree, parsed.text, Scope(reading)))
+    parameters = reading.parameters.as_constants() if verb in {"CREATE", "ALTER"} else reading.parameters
+    scope = Scope(reading, ctes={name: each.as_table(parameters) for name, each in parsed.selects.items()})
+    table_sql = ""
+    if name == "CreateTableAsStmt" and (both := read_table_as(tree, scope)):
+        table_sql = both[0]
+        statement = Statement(both[1])
+    elif verb in {"CREATE", "ALTER"}:
+        statement = Statement(read_definition(name, tree, parsed.text, scope))
     elif name in READERS:
         with reading.connection.wrap_database_errors:
-            statement = READERS[name](tree, Scope(reading))
+            statement = READERS[name](tree, scope)
     else:
         raise unsupported(f"the statement {verb}")
     sql, params = inlined(statement.sql)
     description = tuple(Described(each.name) for each in statement.columns) or None
     fields = [field_of_value(each.node) for each in statement.columns]
-    return Prepared(sql, params, description, fields, reading.locks_rows)
+    return Prepared(sql, params, description, fields, reading.locks_rows, table_sql)
 
 
 def _types_in_view(connection: Any, definition: str) -> list[Any]:

@@ -61,13 +61,16 @@ _DECLARED: Final[dict[str, Any]] = {
     **dict.fromkeys(("smallint", "int2", "smallint unsigned"), models.SmallAutoField),
     **dict.fromkeys(("bigint", "int8", "bigint unsigned"), models.BigIntegerField),
     **dict.fromkeys(("blob", "bytea"), models.BinaryField),
-    "jsonb": models.JSONField,
-    "json": datatypes.PlainJson,
+    **dict.fromkeys(("jsonb", "jsonb text"), models.JSONField),
+    **dict.fromkeys(("json", "json text"), datatypes.PlainJson),
+    **dict.fromkeys(("uuid", "uuid text"), models.UUIDField),
+    "inet text": models.GenericIPAddressField,
     "date": models.DateField,
-    "uuid": models.UUIDField,
     "interval": models.DurationField,
 }
 """The field for each type that a column may declare. Any other column has no known type."""
+_LIKE_NUMBERS: Final = frozenset(("uuid", "json", "jsonb", "inet"))
+"""The types whose texts may look like numbers, to which SQLite would convert them."""
 VIEW_TYPES: Final = re.compile(r"/\* types: ([^*]*) \*/")
 """The comment in which a view lists the types of its columns. SQLite's own types do not tell a UUID from a text."""
 
@@ -94,11 +97,29 @@ def field_of_declared(declared_type: str) -> Any:
     return _DECLARED.get(base, models.Field)()
 
 
+def declared_type_of(field: Any) -> str:
+    """Return the type that a column must declare for the values of a field. The word "text" keeps them texts."""
+    if is_array(field):
+        return f"{declared_type_of(field.base_field)}[]"
+    if isinstance(field, models.DecimalField) and field.max_digits is not None:
+        return f"decimal({field.max_digits},{field.decimal_places})"
+    name = datatypes.name_of_type(field).partition(":")[0]
+    return {"unknown": "", "float4": "real", "bytea": "blob"}.get(name, name) + " text" * (name in _LIKE_NUMBERS)
+
+
 def named(field: Any, name: str, *, null: bool = True) -> Any:
     """Return a copy of a field as the column of this name."""
     column = field.__copy__()
     vars(column).update(name=field.name or name, column=name, null=null)
     return column
+
+
+def with_known_type(field: Any, connection: Any) -> Any:
+    """Return a field, or for a project's own class of field one for the type of its column."""
+    is_known = types.type_of_field(field) != types.OTHER or is_array(field)
+    if is_known or search.search_type(types.column_field(field)) or not hasattr(field, "model"):
+        return field
+    return named(field_of_declared(str(field.db_type(connection)).lower()), field.column, null=field.null)
 
 
 def models_by_table(found: Iterable[Any]) -> dict[str, list[Any]]:
@@ -238,7 +259,7 @@ class Table:
         """Return the field of a column, or None if the table has no such column."""
         key = key_of(name)
         if self._is_trusted and key in self._declared:
-            return self._with_known_type(self._declared[key])
+            return with_known_type(self._declared[key], self._catalog.connection)
         return self._stored.get(key)
 
     @property
@@ -257,11 +278,13 @@ class Table:
         field = self._declared.get(key_of(column.name))
         is_null = not (column.is_required or column.is_key)
         if field is not None and self._fits(field, column):
-            return self._with_known_type(field if field.null == is_null else named(field, column.name, null=is_null))
+            field = field if field.null == is_null else named(field, column.name, null=is_null)
+            return with_known_type(field, self._catalog.connection)
         in_view = self._types_in_view[place : place + 1]
         is_known = in_view and in_view[0] is not datatypes.UNTYPED
         found = named(in_view[0] if is_known else field_of_declared(column.declared_type), column.name, null=is_null)
         found.is_of_schema = not is_known
+        found.declared_type = column.declared_type
         return found
 
     def _fits(self, field: Any, column: StoredColumn) -> bool:
@@ -274,14 +297,6 @@ class Table:
         # An unmanaged model may name the type that a column does not declare, such as JSON in a text.
         stored = types.type_of_field(field_of_declared(column.declared_type)).kind
         return not field.model._meta.managed and stored in {"other", "text", "integer", "uuid", "duration", "json"}
-
-    def _with_known_type(self, field: Any) -> Any:
-        """Return a field, or for a project's own class of field one for the type of its column."""
-        is_known = types.type_of_field(field) != types.OTHER or is_array(field)
-        if is_known or search.search_type(types.column_field(field)):
-            return field
-        declared_type = str(field.db_type(self._catalog.connection)).lower()
-        return named(field_of_declared(declared_type), field.column, null=field.null)
 
     @cached_property
     def _types_in_view(self) -> list[Any]:

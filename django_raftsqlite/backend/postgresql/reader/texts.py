@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from decimal import Decimal
 from types import NoneType
@@ -42,12 +43,14 @@ class Parsed(NamedTuple):
     """The trees of a ``text`` with numbered parameters. ``keys`` has the position or the name of each parameter.
 
     The text ``has_values`` if a parameter stood within a string, so that its value is now a part of the text.
+    ``selects`` has the ORM's SELECTs for which some names stand in the text.
     """
 
     text: str
     trees: list[Tree]
     keys: tuple[int | str, ...]
     has_values: bool = False
+    selects: Mapping[str, Any] = {}
 
 
 def text_of(sql: Any) -> Any:
@@ -74,7 +77,7 @@ def parse_with(sql: str, params: Any) -> Parsed:
     if not set(numbers) <= set(range(1, len(keys) + 1)):
         raise OnlyForSqlite
     hidden = {keys[number - 1]: f"${number}" for number in set(range(1, len(keys) + 1)).difference(numbers)}
-    in_comments = " ".join(comment for _, comment in comments(text)) if hidden else ""
+    in_comments = {each for _, comment in comments(text) for each in re.findall(r"\$\d+", comment)} if hidden else ()
     if not (in_strings := [key for key, number in hidden.items() if number not in in_comments]):
         return Parsed(text, trees, keys)
     # psycopg writes values into the text, so `interval '%s days'` works.

@@ -6,13 +6,16 @@ import ipaddress
 import json
 import math
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any, Final
 from uuid import UUID
 
+from django.core.exceptions import ValidationError
 from django.db import DataError
 from django.utils.duration import duration_microseconds
+from django.utils.ipv6 import clean_ipv6_address
 
 from ...functions import arrays, casts, intervals
 from ...functions import json as jsonb
@@ -181,6 +184,9 @@ def _parsed(text: str, field: Any, connection: Any) -> Any:
         return search.stored(text, name, connection) if name else text
     if kind == "array":  # the ORM's own SQL spells an array as JSON
         return computed(arrays.canonical, text, element_type(field, connection, limits=False))
+    if kind == "inet" and ":" in text and "/" not in text:
+        with suppress(ValidationError):  # the parser below has PostgreSQL's error
+            text = clean_ipv6_address(text)
     if kind in _OWN_PARSERS:
         return _OWN_PARSERS[kind](text)
     zone = [connection.timezone_name] if kind == "datetime" else []

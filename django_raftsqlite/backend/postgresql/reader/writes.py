@@ -16,7 +16,7 @@ from ..translations import Sql
 from .conversions import assignment, resolved
 from .definitions import stored_expression
 from .errors import invalid, only_known, unsupported
-from .expressions import plain_value, read, read_condition
+from .expressions import assigned_sql, read, read_condition
 from .nodes import Row, value_sql
 from .parser import Tree, nodes_of
 from .rows import NOTHING, aliased, condition_sql, result_sql
@@ -24,7 +24,7 @@ from .scopes import Column, Scope, TableRelation, sql_name
 from .selects import read_columns, read_ctes, read_select
 from .sources import name_in_text, read_sources, table_named
 from .tables import key_of
-from .values import Unfit, speller
+from .values import speller
 
 CLAUSES: Final = frozenset(("onConflictClause", "returningList", "usingClause"))
 _OF_INSERT: Final = frozenset(("cols", "selectStmt", "override"))
@@ -76,9 +76,7 @@ class _Write:
             return self.default_of(field)
         if "MultiAssignRef" in tree:
             return self._member(tree["MultiAssignRef"], field, scope)
-        with suppress(Unfit):
-            return "%s", [plain_value(tree, scope, spell or _speller(field))]
-        return value_sql(assignment(read(tree, scope), field), self.compiler)
+        return assigned_sql(tree, field, scope, spell)
 
     def assignments(self, targets: list[Tree], scope: Scope) -> Sql:
         """Return what follows SET."""
@@ -134,10 +132,6 @@ class _Write:
         raise unsupported("RETURNING a value of another table than the written one")
 
 
-def _speller(field: Any) -> Any:
-    return speller(types.column_field(field), is_assigned=True)
-
-
 def _has_subquery(trees: list[Tree]) -> bool:
     return any(kind == "SubLink" for kind, _ in nodes_of(trees))
 
@@ -177,7 +171,7 @@ def _values(write: _Write, query: Tree, listed: list[Any]) -> tuple[list[Any], S
     fields = _fields_for(len(rows[0]), listed, write)
     # A column that is DEFAULT in all rows is left out, since it may be generated.
     places = [place for place in range(len(fields)) if not all("SetToDefault" in row[place] for row in rows)] or [0]
-    spellers = {place: _speller(fields[place]) for place in places}
+    spellers = {place: speller(types.column_field(fields[place]), is_assigned=True) for place in places}
     written = [
         joined(", ", [write.value(row[place], fields[place], write.scope, spellers[place]) for place in places])
         for row in rows
