@@ -80,7 +80,7 @@ def column_field(field: Any) -> Any:
         elif getattr(field, "generated", False):
             field = field.output_field
         elif type(field) is super:  # as django-pydantic-field gives a column the methods of its base class
-            field = field.__self__
+            field = field.__self__  # type: ignore[attr-defined]
         else:
             break
     return field

@@ -172,18 +172,23 @@ def _table(tree: Tree, text: str, scope: Scope) -> Iterator[Edit]:
     present = _target(tree["relation"], scope).columns() if "cmds" in tree else []
     fields = list(map(_declared_field, definitions))
     relation = Relation(name, None, [*present, *(Column(each.column, column_of(None, each)) for each in fields)])
-    columns = {
-        each["Constraint"].get("location"): field
-        for definition, field in zip(definitions, fields, strict=True)
-        for each in definition.get("constraints", ())
-        if each["Constraint"]["contype"] in {"CONSTR_DEFAULT", "CONSTR_GENERATED"}
-    }
+    columns = _filled_columns(definitions, fields)
     tokens = list(located_tokens(text))
     encoded = text.encode()
     for each in constraints:
         column = columns.get(each["location"])
         if span := _span_of_expression(each, tokens, len(encoded[: each["location"]].decode()), column):
             yield *span, f"({stored_expression(each['raw_expr'], relation, scope, column)})"
+
+
+def _filled_columns(definitions: list[Tree], fields: list[Any]) -> dict[int, Any]:
+    """Return the field that each default or generated value fills, by the position of that constraint."""
+    return {
+        each["Constraint"].get("location"): field
+        for definition, field in zip(definitions, fields, strict=True)
+        for each in definition.get("constraints", ())
+        if each["Constraint"]["contype"] in {"CONSTR_DEFAULT", "CONSTR_GENERATED"}
+    }
 
 
 def _span_of_expression(constraint: Tree, tokens: _Tokens, position: int, column: Any) -> tuple[int, int] | None:

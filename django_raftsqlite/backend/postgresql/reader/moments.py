@@ -61,8 +61,9 @@ def interval(text: str, unit: str = "second") -> Any:
     if not -(2**63) <= length < 2**63:
         raise DataError("an interval of more than 290,000 years is not supported, because SQLite has 64 bits for it")
     # Django's Value is divided into days and hours as a timedelta is, which "30 hours" and "-1 hour" are not.
-    rest = models.Value(timedelta(microseconds=length)) if 0 <= microseconds < DAY else constant(length, DURATION)
-    rest.value_now = lambda: timedelta(microseconds=length)
+    value = timedelta(microseconds=length)
+    rest: Any = models.Value(value) if 0 <= microseconds < DAY else constant(length, DURATION)
+    rest.value_now = lambda: value
     return Months(models.Value(months), rest) if months else rest
 
 

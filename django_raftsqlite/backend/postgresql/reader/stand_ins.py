@@ -182,7 +182,7 @@ class Recorder(_StandIn):
         if is_syntax or type(node) in {models.Value, models.Subquery} or self._is_inlined(node):
             sql, params = self.write(node)
             return sql, Parameters(params)
-        name: tuple[Any, ...]
+        name: Any
         if type(node) is expressions.Col and not {*'"%'} & {*f"{node.alias}{node.target.column}"}:
             name = (node.target.column,) if node.alias is None else (node.alias, node.target.column)
         else:
