@@ -151,7 +151,7 @@ def test_a_killed_guest_leaves_no_statement_running(alone: ClusterNode) -> None:
     guest = alone.attach(timeout=600)
     endless = "with recursive n(i) as (select 1 union all select i + 1 from n) select max(i) from n"
     guest.send("sql", query=f"update ledger_account set balance = ({endless})")
-    wait_until("it runs", lambda: "recursive" in str(alone.call("status")["lease"]))
+    wait_until("it runs", lambda: "recursive" in str(alone.call("status")["lease"]).lower())
     guest.kill()
     write = partial(alone.call, "create", text="by the host")
     assert until_accepted("the host writes again", write, "LeaseTimeout", timeout=15) > 0

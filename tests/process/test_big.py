@@ -111,8 +111,9 @@ def test_one_value_may_have_fifty_megabytes(big: Cluster) -> None:
     others = Others(big)
     seconds = author.call("insert_blob", session="blob", tag="blob", size=size, wait=LONG)
     others.check(f"a BLOB of {size // MB} MB", seconds)
+    query = "SELECT length(data), CAST(substr(data, 4996, 5) AS TEXT) FROM big /* sqlite */"
     for node in big:
-        assert rows(node, "SELECT length(data), CAST(substr(data, 4996, 5) AS TEXT) FROM big") == [[size, "blob "]]
+        assert rows(node, query) == [[size, "blob "]]
 
 
 @pytest.mark.skipif(not FULL, reason="a quarter of a gigabyte, three times")
