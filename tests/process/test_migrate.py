@@ -150,7 +150,7 @@ def test_members_of_the_previous_release_apply_changes_in_place(new_cluster: New
     )
     project.on(cluster[0]).start("migrate").finish()
     rows(cluster[0], "UPDATE store_price SET stock = stock + 1, weight = 2 WHERE id > 1500")
-    rows(cluster[0], "DELETE FROM store_price WHERE id % 2")
+    rows(cluster[0], "DELETE FROM store_price WHERE id % 2 = 1")
     assert rows(cluster[0], "SELECT sum(stock), sum(weight) FROM store_price") == [[3250, 2000]]
 
     def in_step() -> bool:

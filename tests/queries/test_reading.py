@@ -129,6 +129,10 @@ def test_a_column_without_a_type_is_compared_as_it_is_stored(here: None) -> None
         assert sql('DELETE FROM "odd ""%" WHERE x = 1 RETURNING x') == [(1,)]
 
 
+def test_one_and_zero_may_stand_for_booleans(here: None) -> None:
+    assert sql("SELECT id FROM deal WHERE 1 AND paid = 0 OR 0 ORDER BY id") == [(2,), (4,)]
+
+
 def test_a_float_may_be_rounded_to_places(here: None) -> None:
     assert sql("SELECT round(weight / 3, 2) FROM gauge WHERE id = 1") == [(0.83,)]
 

@@ -224,6 +224,8 @@ def equality_key(node: Any, field: Any) -> Any:
 def condition(node: Any, context: str) -> Any:
     """Return a node that must be a boolean."""
     found = kind(node)
+    if found == "integer" and type(node) is models.Value and node.value in {0, 1}:  # as in SQLite's `WHERE 1`
+        return Written(f"({node.value:d})", datatypes.BOOLEAN)
     if found not in {"boolean", "unknown", "other"}:
         raise invalid(f"argument of {context} must be type boolean, not type {shown(found)}")
     return node if found == "boolean" else converted(node, datatypes.BOOLEAN)
