@@ -118,7 +118,6 @@ REFUSALS = {
     "a cast from text to duration": "a cast from text to a duration",
     "(date|time|timestamp|duration) [-+] text ": "even an implicit one",
     "the operator (&|[|]|#|<<|>>) on (decimals|floats)": "A bitwise operator on a decimal or float",
-    "turning the type .* into text in the SQL of": "A template that turns a value into another text",
     r"(MD5|SHA\d+|StringAgg) on the type binary": "`StringAgg` and the hash functions of bytes",
     "(Sum|Avg|TruncTime) on the type time ": "`Sum`, `Avg` and `TruncTime` of a time of day",
     r"the operator \S+ on (JSON or arrays|the type binary)": "An operator on JSON, arrays or bytes",

@@ -115,8 +115,8 @@ class Translating(KnowingForms, Authoring, Narrowing, plain_compiler.WithinLimit
         converters = super().get_converters(expressions)
         for place, (_, node) in converters.items():
             # A site's SQL may make a number of a duration. Django still adds the converter of that field.
-            is_number = isinstance(djangos_field(node), DurationField) and types.type_of(node).kind in types.NUMBERS
-            if is_number and any(map(types.has_known_formula, walk(node))):
+            kind = types.type_of(node).kind if isinstance(djangos_field(node), DurationField) else None
+            if kind == "float" or (kind in types.NUMBERS and any(map(types.has_known_formula, walk(node)))):
                 converters[place] = self.connection.ops.get_db_converters(node), node
         return converters
 

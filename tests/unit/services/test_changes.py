@@ -506,9 +506,9 @@ def test_only_an_update_that_changes_a_stored_value_is_a_change(state):
     news(row)
     for column in columns:
         for value in "NULL", "1", "1.0", "'1'", "x'31'", "'a'", "'A'", "'A '", "'A '", "NULL":
-            before = repr(sql("SELECT * FROM place_row"))
+            before = repr(sql("SELECT * FROM place_row /* sqlite */"))
             sql(f"UPDATE place_row SET {column} = {value} WHERE id = 1 /* sqlite */")
-            changed = repr(sql("SELECT * FROM place_row")) != before
+            changed = repr(sql("SELECT * FROM place_row /* sqlite */")) != before
             assert news(row) == [("update", 1)] * changed, (column, value)
 
 

@@ -36,14 +36,11 @@ HOLE: Final = "_unknown_"
 """Stands for a part of the SQL that is known only at run time."""
 
 _ABOUT_SYNTAX: Final = (
-    *("the syntax ", "the statement ", "the function ", "the type ", "PostgreSQL's catalog ", "SQL "),
+    *("the syntax ", "the statement ", "the function ", "the type ", "the system column "),
+    *("PostgreSQL's catalog ", "SQL "),
     *("SIMILAR TO", "FOR SHARE", "FOR UPDATE with", "FETCH ", "ORDER BY ... USING", "EXCEPT ALL", "INTERSECT ALL"),
-    *(
-        "INSERT, UPDATE or DELETE within WITH",
-        "DISTINCT or ORDER BY in",
-        "WITH ORDINALITY",
-        "an assignment to a part",
-    ),
+    *("INSERT, UPDATE or DELETE within WITH", "DISTINCT or ORDER BY in"),
+    *("WITH ORDINALITY", "an assignment to a part"),
     *("a field of a row", "a slice of several", "a string of bits", "CURRENT_", "SESSION_USER", "LOCALTIME"),
 )
 """The beginnings of the reader's reasons that depend on no value and on no table."""
