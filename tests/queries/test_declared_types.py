@@ -131,13 +131,23 @@ def test_no_number_is_rounded_to_the_type_of_the_array_that_it_joins(
     [
         Coalesce(of_each_row(F("count")), Value(["2"])),
         Coalesce(of_each_row(F("day")), of_each_row(TruncDay("day"))),
-        Func(of_each_row(F("day")), F("at"), function="array_append", output_field=ArrayField(models.DateField())),
     ],
 )
 def test_elements_that_would_be_stored_in_two_forms_are_refused(databases: Databases, mixed: Any) -> None:
     theirs, ours = databases.answers(lambda: list(Sale.objects.values_list(mixed)), Sale)
     assert theirs.error is None
     assert isinstance(ours.error, NotSupportedError)
+
+
+def test_dates_become_datetimes_when_a_sites_sql_appends_one(databases: Databases) -> None:
+    def appended() -> Any:
+        Sale.objects.create(day=date(2023, 12, 31))
+        dates = ArrayField(models.DateField())
+        return Sale.objects.values_list(
+            Func(of_each_row(F("day")), "at", function="array_append", output_field=dates)
+        )
+
+    assert databases.same(appended, Sale).error is None
 
 
 def united(one: Any, other: Any) -> Any:

@@ -130,10 +130,11 @@ def written_type(array: Any, connection: Any) -> str:
     if found.kind == "numeric" and found.places is not None:
         is_declared = found == type_of_field(element_field(field)) and element_field(field).max_digits is not None
         return element_type(field, connection) if is_declared else f"numeric({_MOST_DIGITS},{found.places})"
+    if found.kind == "timestamp":
+        return "time"  # it is written like a time of day: without a zone, and without zeros at its end
     if found == type_of_field(element_field(field)) or found.kind not in {*NUMBERS, *MOMENTS}:
         return element_type(field, connection)
-    # A timestamp is written like a time of day: without a zone, and without zeros at its end.
-    return {"datetime": datetime_type(connection), "timestamp": "time"}.get(found.kind, found.kind)
+    return datetime_type(connection) if found.kind == "datetime" else found.kind
 
 
 def stored_array(prepared: Any, field: Any, *, limits: bool = True) -> str | None:

@@ -178,7 +178,14 @@ def _table(tree: Tree, text: str, scope: Scope) -> Iterator[Edit]:
     for each in constraints:
         column = columns.get(each["location"])
         if span := _span_of_expression(each, tokens, len(encoded[: each["location"]].decode()), column):
-            yield *span, f"({stored_expression(each['raw_expr'], relation, scope, column)})"
+            yield *span, _parenthesized(stored_expression(each["raw_expr"], relation, scope, column))
+
+
+def _parenthesized(sql: str) -> str:
+    """Return an expression in one pair of parentheses. A migration knows Django's own checks by their text."""
+    while sql.startswith("(") and _parenthesis_after(list(located_tokens(sql)), 0)[1] == len(sql) - 1:
+        sql = sql[1:-1]
+    return f"({sql})"
 
 
 def _filled_columns(definitions: list[Tree], fields: list[Any]) -> dict[int, Any]:

@@ -8,19 +8,20 @@ for a table. If a site has edited the SELECT, the label no longer fits, and the 
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote, unquote
 from zlib import crc32
 
 from ....core.sqlite.sql.classify import markers
-from ....core.sqlite.text import comments, quoted
+from ....core.sqlite.text import comments, folded, names, quoted
 from ...own_sql import MARK
 from ..expressions.sql import fill
 from ..translations import Sql
 from .datatypes import name_of_type, type_named
+from .errors import OnlyForSqlite
 from .parameters import Parameters
-from .parser import numbered
+from .parser import Tree, nodes_of, numbered
 from .rows import Shape, name_at
 from .sources import Cte
 from .values import as_sqlites
@@ -35,14 +36,22 @@ class Embedded(NamedTuple):
     shapes: list[Shape]
     places: range
 
-    def as_table(self, parameters: Parameters) -> Cte:
-        return table_of((self.sql, [parameters.spelled(each, as_sqlites) for each in self.places]), self.shapes)
+
+def as_tables(selects: Mapping[str, Embedded], trees: list[Tree], parameters: Parameters) -> dict[str, Cte]:
+    """Return the tables for some SELECTs. Raise OnlyForSqlite if one reads a CTE of the trees, which we rename."""
+    ctes = {folded(each["ctename"]) for kind, each in nodes_of(trees if selects else []) if kind == "CommonTableExpr"}
+    tables = {}
+    for name, (sql, shapes, places) in selects.items():
+        if not ctes.isdisjoint(names(sql)):
+            raise OnlyForSqlite
+        tables[name] = table_of((sql, [parameters.spelled(each, as_sqlites) for each in places]), shapes)
+    return tables
 
 
 def table_of(sql: Sql, shapes: Sequence[Shape]) -> Cte:
     """Return the ORM's SELECT as a table that a site's SQL can read."""
-    names = ", ".join(map(name_at, range(len(shapes))))
-    return Cte(fill(f'(WITH "the rows"({names}) AS ({{0}}) SELECT * FROM "the rows")', sql), shapes)
+    columns = ", ".join(map(name_at, range(len(shapes))))
+    return Cte(fill(f'(WITH "the rows"({columns}) AS ({{0}}) SELECT * FROM "the rows")', sql), shapes)
 
 
 def _checksum(sql: str) -> str:

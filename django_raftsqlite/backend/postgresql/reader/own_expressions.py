@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from django.core.exceptions import EmptyResultSet, FullResultSet
 from django.db import DatabaseError, NotSupportedError, ProgrammingError, models
+from django.db.models.base import ModelBase
 from django.db.models.expressions import Col
 
 from ...migrating.skipping import is_migrating
@@ -23,7 +24,7 @@ from ..translations import has_sql_for_postgresql, has_sql_for_sqlite, is_sites
 from . import sqlites
 from .conversions import resolved
 from .datatypes import TEXT, UNTYPED
-from .embedded import table_of, taken_apart
+from .embedded import as_tables, table_of, taken_apart
 from .errors import OnlyForSqlite, invalid, naming
 from .expressions import read
 from .nodes import Row, kind, operand, retyped
@@ -181,7 +182,7 @@ class OwnExpressions:
         parameters = Parameters(values_of(params, parsed.keys), connection, is_kept=False)
         reading = Reading(connection, self.compiler, parameters, Catalog(connection), read_select, is_projects, True)
         scope = self._with_operands(self._scope(reading), recorder)
-        scope.ctes |= {name: each.as_table(parameters) for name, each in selects.items()}
+        scope.ctes |= as_tables(selects, [tree], parameters)
         with connection.wrap_database_errors:
             found = read(tree, scope)
         return found if isinstance(found, Row) else resolved(found) if kind(found) != "unknown" else _untyped(found)
@@ -253,10 +254,11 @@ def _as_operand(node: Any) -> Any:
 def _relations(query: Any, reading: Reading) -> Iterator[Relation]:
     """Yield the tables that a query reads. Its own models describe them, since it may be a migration's."""
     joined = [getattr(getattr(each, "join_field", None), "related_model", None) for each in query.alias_map.values()]
-    own = [each._meta.concrete_model for each in (query.model, *joined) if each is not None]
+    # A library may join something that only resembles a model, as django-cte does.
+    own = [each._meta.concrete_model for each in (query.model, *joined) if isinstance(each, ModelBase)]
     known = models_by_table([*own, *(parent for each in own for parent in each._meta.get_parent_list())])
     used = {alias: each.table_name for alias, each in query.alias_map.items() if query.alias_refcount.get(alias)}
-    if query.model is not None and query.model._meta.db_table not in used.values():
+    if isinstance(query.model, ModelBase) and query.model._meta.db_table not in used.values():
         used = {query.model._meta.db_table: query.model._meta.db_table} | used
     catalog = reading.catalog
     for alias, name in [*used.items(), *((each, each) for each in query.extra_tables if each not in used)]:

@@ -20,7 +20,7 @@ from . import results, sqlites
 from .conversions import resolved
 from .datatypes import field_of_value
 from .definitions import read_definition, read_table_as
-from .embedded import Embedded, taken_apart
+from .embedded import Embedded, as_tables, taken_apart
 from .errors import OnlyForSqlite, Refused, naming, unsupported
 from .nodes import kind
 from .own_expressions import reading_within
@@ -200,7 +200,7 @@ def _prepared(parsed: Parsed, reading: Reading) -> Prepared:
     name, tree = split(parsed.trees[0])
     verb = first_word(parsed.text)
     parameters = reading.parameters.as_constants() if verb in {"CREATE", "ALTER"} else reading.parameters
-    scope = Scope(reading, ctes={name: each.as_table(parameters) for name, each in parsed.selects.items()})
+    scope = Scope(reading, ctes=as_tables(parsed.selects, parsed.trees, parameters))
     table_sql = ""
     if name == "CreateTableAsStmt" and (both := read_table_as(tree, scope)):
         table_sql = both[0]
