@@ -156,7 +156,7 @@ def test_an_array_that_was_copied_as_text_is_read_and_rewritten(databases: Datab
         (text,) = cursor.execute(f"SELECT %s::{field.db_type(databases.postgresql)}::text", [prepared]).fetchone()
 
     def read() -> Any:
-        copied = models.expressions.RawSQL("%s", [text], field)
+        copied = models.expressions.RawSQL("%s /* sqlite */", [text], field)
         rewritten = models.expressions.RawSQL("pg1_array(%s, %s)", [text, element_type(field, cuts=False)], field)
         return posts([]).annotate(a=copied, b=rewritten).filter(b=Value(value, field)).values_list("a", "b").get()
 

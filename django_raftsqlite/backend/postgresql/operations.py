@@ -14,7 +14,7 @@ from uuid import UUID
 from django.conf import settings
 from django.db import DataError
 from django.db.backends.base.operations import BaseDatabaseOperations
-from django.db.models import Avg, JSONField, StdDev, Sum, Value, Variance
+from django.db.models import Avg, JSONField, StdDev, Sum, Variance
 from django.db.models.constants import OnConflict
 from django.db.models.expressions import Col
 from django.utils import timezone
@@ -22,7 +22,7 @@ from django.utils import timezone
 from ..operations import DatabaseOperations as PlainOperations
 from ..own_sql import MARK, is_marked
 from .constraints import with_conflict_target
-from .containers import ContainerOperations, is_array, kind_of
+from .containers import ContainerOperations, kind_of
 from .converters import converters_of, read_computed, read_decimal, read_long
 from .expressions import decimals, float4, types
 from .expressions.casts import as_text
@@ -134,9 +134,7 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
 
     def _converters_of_others(self, expression: Any) -> list[Callable[..., Any]]:
         """Return the converters for what is no number and no moment. A site's own SQL gets psycopg's value."""
-        formula = _formula_within(expression)
-        is_text_of_array = type(formula) is Value and is_array(djangos_field(expression))
-        if formula is None or is_text_of_array:
+        if (formula := _formula_within(expression)) is None:
             return super().get_db_converters(expression)
         field = field_of_value(formula)
         is_parsed_later = field is JSON and isinstance(djangos_field(expression), JSONField)
