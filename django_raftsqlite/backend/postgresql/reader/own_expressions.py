@@ -251,14 +251,18 @@ def _as_operand(node: Any) -> Any:
     return retyped(node, UNTYPED) if is_guessed else operand(node)
 
 
+def _is_model(joined: Any) -> bool:
+    """Return whether a query reads a real model. A library such as django-cte joins something that resembles one."""
+    return isinstance(joined, ModelBase)
+
+
 def _relations(query: Any, reading: Reading) -> Iterator[Relation]:
     """Yield the tables that a query reads. Its own models describe them, since it may be a migration's."""
     joined = [getattr(getattr(each, "join_field", None), "related_model", None) for each in query.alias_map.values()]
-    # A library may join something that only resembles a model, as django-cte does.
-    own = [each._meta.concrete_model for each in (query.model, *joined) if isinstance(each, ModelBase)]
+    own = [each._meta.concrete_model for each in (query.model, *joined) if _is_model(each)]
     known = models_by_table([*own, *(parent for each in own for parent in each._meta.get_parent_list())])
     used = {alias: each.table_name for alias, each in query.alias_map.items() if query.alias_refcount.get(alias)}
-    if isinstance(query.model, ModelBase) and query.model._meta.db_table not in used.values():
+    if _is_model(query.model) and query.model._meta.db_table not in used.values():
         used = {query.model._meta.db_table: query.model._meta.db_table} | used
     catalog = reading.catalog
     for alias, name in [*used.items(), *((each, each) for each in query.extra_tables if each not in used)]:
