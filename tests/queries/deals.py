@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
@@ -9,7 +10,7 @@ from typing import Any
 from uuid import UUID
 
 from django.apps import apps
-from django.db import models
+from django.db import models, transaction
 
 from .databases import Databases, as_default, rolled_back, running_databases
 from .declared import model_of
@@ -105,3 +106,19 @@ def outcome(text: str, params: Any) -> Any:
             return rows
         tallies = sql("SELECT id, n, big, weight, code FROM tally ORDER BY id")
         return [tallies, *(list(model.objects.order_by("id").values_list()) for model in (Deal, Gauge))]
+
+
+def locked_for_others(database: Any) -> list[int]:
+    """Return the ids of the rows that another connection cannot lock."""
+    free: list[int] = []
+
+    def look() -> None:
+        other = database.copy()
+        with as_default(other), transaction.atomic():
+            free.extend(Deal.objects.select_for_update(skip_locked=True).values_list("id", flat=True))
+        other.close()
+
+    thread = threading.Thread(target=look)
+    thread.start()
+    thread.join()
+    return sorted(set(range(1, len(ROWS) + 1)) - set(free))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import math
-import threading
 from collections.abc import Iterator
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal as D
@@ -22,7 +21,7 @@ from django_raftsqlite import batches
 from tests.support.seeds import choose_seed
 
 from .databases import Databases, as_default, rolled_back
-from .deals import KEY, MIDNIGHT, NOON, ROWS, Deal, Gauge, databases_with_deals, outcome
+from .deals import KEY, MIDNIGHT, NOON, ROWS, Deal, Gauge, databases_with_deals, locked_for_others, outcome
 from .migrating import applied, sql, tables
 from .raw_statements import compared
 from .time_zones import storing_in
@@ -668,22 +667,6 @@ def test_a_random_statement_gets_the_same_answer_or_a_refusal(databases: Databas
 
 
 # ---- a lock in a write's subquery
-
-
-def locked_for_others(database: Any) -> list[int]:
-    """Return the ids of the rows that another connection cannot lock."""
-    free: list[int] = []
-
-    def look() -> None:
-        other = database.copy()
-        with as_default(other), transaction.atomic():
-            free.extend(Deal.objects.select_for_update(skip_locked=True).values_list("id", flat=True))
-        other.close()
-
-    thread = threading.Thread(target=look)
-    thread.start()
-    thread.join()
-    return sorted(set(range(1, len(ROWS) + 1)) - set(free))
 
 
 @pytest.mark.parametrize(

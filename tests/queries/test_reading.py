@@ -26,10 +26,9 @@ from psycopg import sql as composed
 from django_raftsqlite.backend.postgresql.reader import parser, sqlites, texts
 
 from .databases import Databases, as_default, rolled_back
-from .deals import KEY, MIDNIGHT, NOON, Deal, databases_with_deals, outcome
+from .deals import KEY, MIDNIGHT, NOON, Deal, databases_with_deals, locked_for_others, outcome
 from .declared import model_of
 from .migrating import applied, sql, tables
-from .test_raw_sql import locked_for_others
 
 
 @pytest.fixture(scope="module")
