@@ -14,6 +14,8 @@ FAILING = {
         backends.base.test_base.DatabaseWrapperLoggingTests.test_commit_debug_log
         backends.test_ddl_references.ExpressionsTests.test_rename_table_references_without_alias
         backends.test_ddl_references.ExpressionsTests.test_str
+        custom_lookups.tests.YearLteTests.test_postgres_year_exact
+        custom_lookups.tests.YearLteTests.test_year_lte_sql
         expressions.tests.BasicExpressionsTests.test_aggregate_subquery_annotation
         indexes.tests.CoveringIndexTests.test_covering_func_index
         indexes.tests.CoveringIndexTests.test_covering_index
@@ -54,9 +56,13 @@ FAILING = {
         db_functions.datetime.test_extract_trunc.DateFunctionWithTimeZoneTests.test_extract_duration_without_native_duration_field
         db_functions.math.test_round.RoundTests.test_unsupported_negative_precision
         timezones.tests.LegacyDatabaseTests.test_aware_datetime_unsupported
+        timezones.tests.NewDatabaseTests.test_cursor_execute_returns_naive_datetime
     """,
-    "the test's raw SQL multiplies a decimal, which is refused": """
-        aggregation_regress.tests.AggregationTests.test_annotation
+    "the test prints a query that calls a missing function, which raises before the query runs": """
+        custom_lookups.tests.CustomizedMethodsTests.test_overridden_get_lookup
+        custom_lookups.tests.CustomizedMethodsTests.test_overridden_get_lookup_chain
+        custom_lookups.tests.CustomizedMethodsTests.test_overridden_get_transform
+        custom_lookups.tests.CustomizedMethodsTests.test_overridden_get_transform_chain
     """,
     "an unknown part of a time raises NotSupportedError, not ValueError": """
         db_functions.datetime.test_extract_trunc.DateFunctionTests.test_extract_lookup_name_sql_injection

@@ -60,6 +60,7 @@ def here(databases: Databases) -> Iterator[None]:
         ("SELECT age(sold, '2020-03-31 13:00') FROM deal ORDER BY 1, id", None),
         ("SELECT '2001:0DB8::0001'::inet = '2001:db8::1'", None),
         ("SELECT to_char(sold - interval '1 us', 'YYYYMMDD HH24:MI:SS'), to_char(day, 'DD MI') FROM deal", None),
+        ("SELECT substr(CAST(n AS char(3)), 2), length(code::char(5)) FROM deal ORDER BY id", None),
         ("SELECT sum(clock), (SELECT n FROM deal WHERE id = 77) FROM deal", None),
         ("SELECT id FROM deal WHERE n <> 4 AND id = 3 AND 12 / (n - 4) < 0", None),
         ("SELECT array_append(%s, %s), INTERVAL '%s days'", [["a"], "b", 3]),
@@ -139,6 +140,15 @@ def test_a_float_may_be_rounded_to_places(here: None) -> None:
 def test_the_orms_subquery_without_a_row_is_null(databases: Databases) -> None:
     price = Subquery(Deal.objects.filter(id=OuterRef("n") + 70).values("price"))
     assert databases.same(lambda: Deal.objects.values_list(price)).value == [[None]] * 5
+
+
+def test_a_template_around_an_impossible_subquery_gets_djangos_value(databases: Databases) -> None:
+    class Counted(Subquery):
+        template = "(SELECT count(*) FROM (%(subquery)s) s)"
+
+    impossible = Deal.objects.filter(id__in=[]).values("price")
+    values = Counted(impossible), Func(Subquery(impossible), "price", template="coalesce(%(expressions)s) / 4")
+    assert databases.same(Deal.objects.filter(id=1).values_list(*values).all).value == [[None, D("2.5")]]
 
 
 def test_a_bilateral_transform_may_have_constants(databases: Databases) -> None:

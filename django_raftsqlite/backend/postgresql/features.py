@@ -17,6 +17,8 @@ class DatabaseFeatures(PlainFeatures):
     nulls_order_largest = True
     order_by_nulls_first = False
 
+    test_now_utc_template = "STATEMENT_TIMESTAMP() AT TIME ZONE 'UTC'"  # for Django's own tests
+
     can_distinct_on_fields = True
     greatest_least_ignores_nulls = True
     supports_json_field_contains = True

@@ -371,6 +371,7 @@ def _collate(parts: Tree, scope: Scope) -> Any:
 
 # ---- calls
 
+_OF_TEXT: Final = frozenset(("substr", "substring", "left", "right", "lower", "upper", "length", "btrim", "replace"))
 _OF_AGGREGATES: Final = ("agg_order", "agg_filter", "over", "agg_star", "agg_distinct")
 _CALL_PARTS: Final = frozenset(("funcname", "args", "agg_within_group", "funcformat", "location", *_OF_AGGREGATES))
 
@@ -385,7 +386,8 @@ def _call(parts: Tree, scope: Scope) -> Any:
     is_projects = parts.get("funcformat") != "COERCE_SQL_SYNTAX" and reading.is_projects(name)
     if name == "make_interval" and not is_projects:
         return _make_interval(parts.get("args", []), scope)
-    nodes = read_all(parts.get("args", []), scope)
+    read_argument = _without_padding if name in _OF_TEXT and not is_projects else read
+    nodes = [read_argument(each, scope) for each in parts.get("args", [])]
     if is_projects:
         return aggregates.of_the_project(name, _group(parts, scope), nodes)
     if signatures := aggregates.AGGREGATES.get(name) or aggregates.WINDOW_FUNCTIONS.get(name):
@@ -393,6 +395,15 @@ def _call(parts: Tree, scope: Scope) -> Any:
         build, nodes = choose(name, signatures, nodes)
         return build(_group(parts, scope), *nodes)
     return _call_on_one_row(name, nodes, parts, reading.connection)
+
+
+def _without_padding(tree: Tree, scope: Scope) -> Any:
+    """Return an argument that becomes a `text`. That drops the spaces at the end of a `char(n)`."""
+    type_name = tree.get("TypeCast", {}).get("typeName", {"names": []})
+    if name_of(type_name["names"]) != "bpchar" or "arrayBounds" in type_name:
+        return read(tree, scope)
+    varchar = type_name | {"names": [{"String": {"sval": "varchar"}}]}
+    return Written("rtrim({0}, ' ')", TEXT, _cast(tree["TypeCast"] | {"typeName": varchar}, scope))
 
 
 def _call_on_one_row(name: str, nodes: list[Any], parts: Tree, connection: Any) -> Any:

@@ -193,8 +193,13 @@ class Recorder(_StandIn):
     def _compiler_of(self, query: Any, *_: Any, **_options: Any) -> Any:
         name = f"raftsqlite rows {len(self.queries)}"
         self.queries[name] = query
-        real = query.get_compiler(connection=self.real.connection)
-        return _StandIn(real, as_sql=lambda *_, **_options: (f"SELECT * FROM {quoted(name)}", ()))
+
+        def as_sql(*_: Any, **_options: Any) -> tuple[str, tuple[()]]:
+            # This raises EmptyResultSet where the site's expression, or Django's around it, expects that.
+            query.clone().get_compiler(connection=self.real.connection).as_sql()
+            return f"SELECT * FROM {quoted(name)}", ()
+
+        return _StandIn(query.get_compiler(connection=self.real.connection), as_sql=as_sql)
 
 
 def operand_name(place: int) -> str:
