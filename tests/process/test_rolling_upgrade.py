@@ -142,7 +142,9 @@ def test_a_project_is_upgraded_and_taken_back_node_by_node_and_keeps_every_ackno
     machines = low, middle, high = new_machines(PREVIOUS, [registrar] * 3)
     for machine in machines:
         machine.configure({**setups.RECOMMENDED[setup], "catalog": setup == "postgresql"})
-        machine.serve()
+        machine.start_node()
+    for machine in machines:  # runserver reads at once, which needs a majority
+        machine.start_web_server()
     low.manage("migrate", "--run-syncdb")
 
     def check_indexes() -> None:

@@ -237,6 +237,9 @@ class Machine(Site):
 
     def serve(self) -> None:
         self.start_node()
+        self.start_web_server()
+
+    def start_web_server(self) -> None:
         self._has_answered = self._is_stopped = False
         self.start("runserver", "--noreload", f"127.0.0.1:{self._port}")
 
