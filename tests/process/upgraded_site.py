@@ -25,6 +25,7 @@ DEPENDENCIES = (
     "sqlparse",
     "apsw",
     "msgpack",
+    "pgparse",
     "pysyncobj",
     "psycopg",
     "psycopg-binary",
