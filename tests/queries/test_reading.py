@@ -120,6 +120,8 @@ def test_an_operator_on_an_unlisted_type_is_refused(here: None) -> None:
         sql("CREATE TABLE own (net cidr)")
         with pytest.raises(NotSupportedError, match="<< on the type cidr"):
             sql("SELECT a.net << b.net FROM own a, own b")
+        with pytest.raises(NotSupportedError, match="a cast from the type cidr"):
+            sql("SELECT inet(net) FROM own")
 
 
 def test_a_column_without_a_type_is_compared_as_it_is_stored(here: None) -> None:

@@ -116,6 +116,8 @@ def cast(node: Any, field: Any) -> Any:
     """Return what `node::type` means. The field may have a length, or digits and places."""
     source = _checked_kind(node)
     target = kind_of_field(field)
+    if isinstance(column := getattr(node, "target", None), datatypes.UnlistedType) and target != "text":
+        raise unsupported(f"a cast from the type {column.declared_type}")
     if source == "unknown":
         node = node.typed(_without_limits(field))
     elif not (source == target or (source, target) in _CASTS or {source, target} & {"text", "other"}):

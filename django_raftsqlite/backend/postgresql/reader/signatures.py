@@ -11,7 +11,7 @@ from typing import Any, Final, TypeAlias
 
 from ..expressions.types import MOMENTS, NUMBERS
 from . import datatypes
-from .conversions import converted, converts
+from .conversions import adopted, converted, converts
 from .errors import invalid, unsupported
 from .nodes import kind, operand, refuse_months
 
@@ -68,6 +68,7 @@ def takes(signatures: Signatures, count: int) -> bool:
 
 
 def _fits(node: Any, wanted: str) -> bool:
+    node = adopted(node, datatypes.JSONB) if wanted == "json" else node
     return wanted == "any" or any(converts(kind(node), each) for each in _KEPT.get(wanted, (wanted,)))
 
 
