@@ -122,6 +122,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
     _own_editor = DatabaseSchemaEditor
     _has_begun = False  # whether it was atomic() that last turned autocommit off
     _changes_at_begin = 0
+    _is_ensuring = False  # whether Django's ensure_connection() is running
     _only_connects = False  # whether Django itself asks for the connection, and so needs no answer of the cluster
     _configured: tuple[dict[str, Any], Configuration] | None = None  # a copy of the settings, and what they say
 
@@ -194,7 +195,16 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
 
     def ensure_connection(self) -> None:
         """Connect, and wait until a query can work at the present read level. Raises what that query would."""
-        super().ensure_connection()
+        if self._is_ensuring:  # connect() asks again, and so does a test's mock of Django's method
+            if self.connection is None:
+                with self.wrap_database_errors:
+                    self.connect()
+            return
+        try:
+            self._is_ensuring = True
+            super().ensure_connection()
+        finally:
+            self._is_ensuring = False
         if not self._only_connects:
             self._notice_fork()
             with self.wrap_database_errors:

@@ -65,9 +65,6 @@ class DatabaseFeatures(SQLiteDatabaseFeatures):
             "That there are JSON fields is known, and not tried out with a query that may fail": {
                 "backends.sqlite.test_features.FeaturesTests.test_supports_json_field_operational_error",
             },
-            "ensure_connection() is overridden, so the test's mock of the base class would call itself": {
-                "test_utils.tests.AssertNumQueriesUponConnectionTests.test_ignores_connection_configuration_queries",
-            },
             "The shell runs in this process, so no program can fail or be missing": {
                 "dbshell.test_sqlite.SqliteDbshellCommandTestCase.test_non_zero_exit_status_when_path_to_db_is_path",
                 "dbshell.tests.DbshellCommandTestCase.test_command_missing",

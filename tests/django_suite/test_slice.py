@@ -22,7 +22,7 @@ from .verdict import Baseline, Report, compare, describe
 LABELS = """
 backends basic bulk_create constraints custom_pk dbshell delete fixtures force_insert_update get_or_create inspectdb
 introspection m2m_through_regress many_to_many multiple_database queries raw_query schema select_for_update
-transaction_hooks transactions update update_only_fields
+transaction_hooks transactions update update_only_fields test_utils.tests.AssertNumQueriesUponConnectionTests
 cache.tests.CacheHandlerTest raftsuite.cache_tests.GroupCacheTests raftsuite.cache_tests.LastTests
 """
 FEW_LABELS = "basic bulk_create custom_pk delete get_or_create raw_query transaction_hooks transactions update"
