@@ -449,6 +449,8 @@ def test_the_orms_sql_may_come_back_within_a_statement(databases: Databases) -> 
     [
         lambda: Deal.objects.filter(code__icontains="E", price__gt=D("0.15")).values("id", "code", "price"),
         lambda: Deal.objects.order_by("code").values("id", "code", "price")[:4],
+        lambda: Deal.objects.order_by("n", "sold").distinct("n").values("id", "code", "price"),
+        lambda: Deal.objects.alias(r=models.Window(Sum("n"), "paid")).filter(r__gt=0).values("id", "code", "price"),
         lambda: Deal.objects.values("id", "code").annotate(price=Sum(F("price") * 3)),
         lambda: Deal.objects.values("id", "code", "price").distinct().order_by("note"),
         lambda: (

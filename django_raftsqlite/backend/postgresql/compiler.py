@@ -163,9 +163,12 @@ class SQLCompiler(
         return self.authored(self.cheapest, lambda: self._select(with_limits, with_col_aliases))
 
     def _shapes(self) -> list[Shape]:
-        if self.query.distinct_fields or self.qualify:  # the SQL has other columns than this compiler
-            return []
-        shapes = [Shape(name_of_column(node, alias), field_of_value(node)) for node, _, alias in self.select]
+        # Another compiler has written the columns of distinct(*fields), or of a filter on a window.
+        is_wrapped = bool(self.query.distinct_fields or self.qualify)
+        select = self.get_select()[0] if is_wrapped else self.select
+        shapes = [Shape(name_of_column(node, alias), field_of_value(node)) for node, _, alias in select]
+        if is_wrapped:
+            return shapes
         if self.query.combinator:  # the other parts may have other places, or other kinds of numbers
             common = {place: field_for(each) for place, each in self.column_types.items()}
             fields = (common.get(place, each.field) for place, each in enumerate(shapes))
