@@ -128,7 +128,7 @@ def one_machine() -> Site:
 def three_machines() -> Site:
     for name in ("site", "cache"):
         for number in range(3):
-            connections[f"{name}{number}"].ensure_connection()
+            connections[f"{name}{number}"].ensure_open()  # no majority is there yet
     return Site("site0", "cache0", "cache1")
 
 
