@@ -471,10 +471,40 @@ def test_the_orms_select_leaves_the_sql_around_it_postgresqls(databases: Databas
     assert databases.same(ask).error is None
 
 
-def test_the_orms_select_is_sqlites_once_a_site_has_edited_it(here: None) -> None:
+def test_the_orms_select_is_refused_once_a_site_has_edited_it_unless_the_site_marks_it(here: None) -> None:
     text, params = Deal.objects.filter(code__iexact="ÉMILE").values("price").query.sql_with_params()
     assert sql(text, params) == [(D("0.20"),)]
-    assert sql(text.replace("SELECT", "SELECT id,"), params) == [(3, 0.2)]
+    for edited in (text.replace("SELECT", "SELECT id,"), f"{text} AND price / 3 > 0"):
+        with pytest.raises(NotSupportedError, match="changed text"):
+            sql(edited, params)
+    assert sql("/* sqlite */" + text.replace("SELECT", "SELECT id,"), params) == [(3, 0.2)]
+
+
+def test_the_orms_select_may_have_its_numbers_in_its_text(databases: Databases) -> None:
+    def ask() -> Any:
+        text = str(Deal.objects.filter(n__gt=-4).annotate(rest=F("n") % 3).order_by("code", "id").query)
+        return sql(text, None), sql(f"SELECT price / 7, rest FROM ({text}) s ORDER BY id", None)
+
+    assert databases.same(ask).error is None
+
+
+def test_the_orms_select_that_locks_rows_leaves_the_sql_around_it_postgresqls(databases: Databases) -> None:
+    def ask() -> Any:
+        with rolled_back():
+            rows = Deal.objects.select_for_update(skip_locked=True).order_by("code", "id")[:2]
+            text, params = rows.values("id").query.sql_with_params()
+            changed = sql(f"UPDATE deal SET price = price / 3 WHERE id IN ({text}) RETURNING id, price", params)
+            whole = rows.values("id", "price", "sold").query.sql_with_params()
+            return sorted(changed), sql(*whole), sql(f"SELECT price / 7 FROM ({whole[0]}) s ORDER BY id", whole[1])
+
+    assert databases.same(ask).error is None
+
+
+def test_the_orms_select_cannot_read_a_sites_cte(here: None) -> None:
+    text, params = Deal.objects.filter(code__iexact="ÉMILE").values("price").query.sql_with_params()
+    assert sql(f"WITH price AS ({text}) SELECT price / 8 FROM price", params) == [(D("0.025"),)]
+    with pytest.raises(NotSupportedError, match='a CTE named "deal"'):
+        sql(f"WITH deal AS (SELECT 'émile' AS code, 1 AS price) {text}", params)
 
 
 def test_a_site_without_sql_of_its_own_never_loads_the_parser(tmp_path: Any) -> None:

@@ -99,6 +99,14 @@ def operational(message: str) -> Error:
     return coded(OperationalError(message), apsw.SQLITE_ERROR)
 
 
+def private_write_too_late(advice: str = "") -> NotSupportedError:
+    """Return the error for a write to a temporary or an attached table that a rollback could not undo."""
+    return NotSupportedError(
+        "Temporary and attached tables exist on this connection only; they cannot be written in a"
+        f" transaction that has written to the database, or within a savepoint.{advice}"
+    )
+
+
 def read_only_error(what: str) -> Error:
     """Return SQLite's error for a write on a read-only connection, with ``what`` was refused."""
     message = (

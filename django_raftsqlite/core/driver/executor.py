@@ -35,9 +35,17 @@ from ..sqlite.sql import pragmas
 from ..sqlite.sql.classify import Classified, Kind, classify, classify_read, may_count, private_names
 from ..sqlite.sql.direct_writes import Schema
 from ..sqlite.tables import read_base
-from ..sqlite.text import DEFINING, DML, has_keyword, masked, statements, traits
+from ..sqlite.text import DEFINING, DML, QUERIES, has_keyword, masked, statements, traits
+from . import imitation
 from .counting import Counting, Inserted
-from .errors import from_reader, from_statement, operational, read_only_error, refuse_unless_reading
+from .errors import (
+    from_reader,
+    from_statement,
+    operational,
+    private_write_too_late,
+    read_only_error,
+    refuse_unless_reading,
+)
 from .freshness import LOCAL, Freshness, ensure
 from .functions.capabilities import (
     all_have_new_functions,
@@ -62,6 +70,7 @@ from .waiting.warning import WARN_AFTER_SECONDS, caller, warn_if_others_waited
 
 _T = TypeVar("_T")
 
+_ON_TABLES = QUERIES | DEFINING
 _LOG_TIME = re.compile(r"\braftsqlite_time\s*\(\s*\)", re.IGNORECASE)
 
 
@@ -103,6 +112,7 @@ class Executor:
         self.fences: Sequence[Fence] = ()
         self.must_stay: Callable[[], bool] = lambda: False
         self.is_between_blocks: Callable[[], bool] = lambda: False
+        self._tested_block = imitation.Block()
         self.counting = Counting()
         self._node = node
         self._readers = readers
@@ -210,13 +220,31 @@ class Executor:
                 transaction.check()
             forget_committed_rowids(transaction, self.is_between_blocks)
             refuse_new_rowids(self._readers, transaction, sql, classified)
+            if (classified.private or transaction.schema_words) and self.must_stay():
+                classified = self._in_test_case(transaction, sql, parameters, classified)
             if classified.kind is Kind.READ:
-                return self._read_in(transaction, sql, parameters, classified)
+                return self._read_in(self._opened, sql, parameters, classified)
         elif classified.for_update:
             return self._begin_with_locking_read(sql, parameters, classified)
         elif classified.kind is Kind.READ:
             return self._read_alone(home, sql, parameters, classified)
         return _RUN[classified.kind](self, sql, parameters, classified)
+
+    def _in_test_case(
+        self, transaction: Transaction, sql: str, parameters: Any, classified: Classified
+    ) -> Classified:
+        """Return how a test case runs a statement that may use temporary tables, or raise what production would."""
+        is_new = classified.private and classified.keyword == "CREATE" and self._readers.drop_empty_private_schema()
+        if not (is_new or imitation.has_temporary_tables(transaction)) or classified.keyword not in _ON_TABLES:
+            return classified
+        transaction = self._able_to_write(transaction)
+        transaction.write(self._pragmas, reason=sql)
+        schemas = imitation.schemas_of(transaction, sql, self._adapted(sql, parameters))
+        block = None if self.is_between_blocks() else self._tested_block
+        imitation.refuse_as_in_production(transaction, block, schemas)
+        if classified.kind is Kind.READ:
+            return classified
+        return replace(classified, kind=Kind.WRITE, private=not imitation.is_replicated_write(schemas))
 
     def _with_hidden_counting(self, transaction: Transaction, sql: str, classified: Classified) -> Classified:
         """Mark a transaction's read as counting if it may read the counters through a view."""
@@ -315,6 +343,7 @@ class Executor:
 
     def _read_in(self, transaction: Transaction, sql: str, parameters: Any, classified: Classified) -> Answer:
         transaction.reads += 1
+        self._tested_block.is_writing |= classified.for_update
         needs_write_lock = classified.for_update or transaction.policy.reads_take_lock
         if needs_write_lock:
             transaction = self._able_to_write(transaction)
@@ -447,6 +476,7 @@ class Executor:
             self._begin(self.begin_word or self._transaction_mode)
         if self.transaction is None:
             return self._submit(sql, parameters, classified)
+        self._tested_block.is_writing |= not classified.private
         transaction = self._able_to_write(self.transaction)
         transaction.write(self._pragmas, reason=sql)
         refuse_if_members_differ(
@@ -647,13 +677,11 @@ class Executor:
         """Return the reader on which a transaction writes its temporary and attached tables, if it still may."""
         if transaction.policy.reads_take_lock:
             transaction.write(self._pragmas, reason=sql)
-        if transaction.is_writing or transaction.in_savepoint:
-            raise NotSupportedError(
-                "Temporary and attached tables exist on this connection only; they cannot be written in a"
-                " transaction that has written to the database, or within a savepoint."
-                + " A TestCase is such a transaction: use a TransactionTestCase."
-                * self.must_stay()
+        if transaction.is_writing or transaction.savepoint_depth:
+            in_test = (
+                " A TestCase can write only the temporary tables that it has created: use a TransactionTestCase."
             )
+            raise private_write_too_late(in_test if self.must_stay() else "")
         return transaction.reader or self._open_snapshot(transaction)
 
     def _count_local(self, reader: Reader, classified: Classified) -> int:
@@ -770,6 +798,8 @@ class Executor:
         else:
             action = self._opened.release if classified.kind is Kind.RELEASE else self._opened.rollback_to
         self.finish(lambda: action(name))
+        if classified.kind is Kind.SAVEPOINT and self.is_between_blocks():
+            self._tested_block = imitation.Block(self._opened.savepoint_depth)
         return Answer()
 
     # ---- transactions

@@ -461,6 +461,14 @@ class Readers:
         if self.schema().cookie != self.current().connection.execute("PRAGMA schema_version").get:
             self.forget_schema()
 
+    def drop_empty_private_schema(self) -> bool:
+        """Count the current reader as an ordinary one again if it has no temporary or attached table. Say if so."""
+        connection = self.current().connection
+        schemas = {name for _, name, _ in connection.execute("PRAGMA database_list")}
+        if schemas <= {"main", "temp"} and not connection.execute("SELECT 1 FROM sqlite_temp_schema").fetchall():
+            connection.private = False
+        return not connection.private
+
     def forget_schema(self) -> None:
         """Discard the cached view of the schema, after the schema has changed."""
         self._pool.schema.forget()

@@ -306,9 +306,9 @@ class Transaction(ABC):
     # ---- savepoints
 
     @property
-    def in_savepoint(self) -> bool:
-        """Whether a savepoint is open."""
-        return bool(self._savepoints)
+    def savepoint_depth(self) -> int:
+        """The number of open savepoints."""
+        return len(self._savepoints)
 
     def savepoint(self, name: str) -> None:
         """Run SAVEPOINT."""

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from itertools import dropwhile, islice
 from string import ascii_uppercase
 from typing import NamedTuple, TypeVar
+from urllib.parse import quote, unquote
 
 import apsw
 
@@ -192,6 +193,16 @@ def has_keyword(sql: str, keyword: str) -> bool:
 def comments(sql: str) -> Iterator[tuple[int, str]]:
     """Yield the comments of a text, each with its position."""
     return ((found.start(), found[0]) for found in _NOT_CODE.finditer(sql) if found["comment"])
+
+
+def in_comment(name: str) -> str:
+    """Return a name as one word that may stand in a comment. It has no percent sign, which Django would interpret."""
+    return quote(name, safe="").replace("%", "=")
+
+
+def from_comment(word: str) -> str:
+    """Return the name for a result of :func:`in_comment`."""
+    return unquote(word.replace("=", "%"))
 
 
 def renamed(sql: str, new_names: Mapping[str, str]) -> str:

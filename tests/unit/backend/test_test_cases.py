@@ -43,6 +43,61 @@ def test_a_rowid_is_refused_until_the_codes_own_transaction_has_ended(driver, ar
             assert driver.execute(ROWIDS).fetchall() == [(1,)]
 
 
-def test_the_refusal_of_a_temporary_table_names_the_class_that_can_test_it(driver):
-    with as_a_test_case(), transaction.atomic(), pytest.raises(NotSupportedError, match="TransactionTestCase"):
-        driver.execute("CREATE TEMPORARY TABLE wanted (code)")
+CREATE = "CREATE TEMPORARY TABLE wanted (code)"
+FILL = "INSERT INTO wanted SELECT code FROM coupon"
+JOIN = "SELECT code FROM wanted JOIN coupon USING (code)"
+OTHER = "INSERT INTO coupon VALUES ('b')"
+
+
+def run(driver, steps):
+    """Run statements, and each list among them in atomic(). Return the last result."""
+    for step in steps:
+        if isinstance(step, list):
+            with transaction.atomic():
+                found = run(driver, step)
+        else:
+            found = driver.execute(step).fetchall()
+    return found
+
+
+@pytest.mark.parametrize("around", [nullcontext, as_a_test_case], ids=["production", "test"])
+@pytest.mark.parametrize(
+    "steps",
+    [
+        [CREATE, FILL, JOIN],
+        [[CREATE, FILL, JOIN]],
+        [[CREATE, FILL, [JOIN]]],
+        [[CREATE, FILL, OTHER], JOIN],
+        [[OTHER], "DELETE FROM coupon WHERE code = 'b'", [CREATE, FILL], OTHER, [JOIN]],
+        ["CREATE TEMP TABLE wanted AS SELECT * FROM coupon", "DROP TABLE wanted", CREATE, FILL, JOIN],
+    ],
+)
+def test_a_temporary_table_sees_the_rows_of_earlier_transactions(driver, around, steps):
+    with around():
+        assert run(driver, [ADD, *steps]) == [("a",)]
+    driver.execute("DROP TABLE IF EXISTS temp.wanted")
+
+
+@pytest.mark.parametrize("around", [nullcontext, as_a_test_case], ids=["production", "test"])
+@pytest.mark.parametrize(
+    "steps",
+    [
+        [[ADD, CREATE]],
+        [[[CREATE]]],
+        [CREATE, [ADD, FILL]],
+        [CREATE, [[FILL]]],
+        [[CREATE, ADD, JOIN]],
+        [CREATE, "INSERT INTO coupon SELECT code FROM wanted"],
+        [CREATE, "DELETE FROM coupon WHERE code IN (SELECT code FROM wanted)"],
+    ],
+)
+def test_a_temporary_table_is_refused_beside_a_replicated_write_or_in_a_savepoint(driver, around, steps):
+    with around(), pytest.raises(NotSupportedError, match="this connection"):
+        run(driver, steps)
+    driver.execute("DROP TABLE IF EXISTS temp.wanted")
+
+
+def test_a_tests_temporary_table_ends_with_the_test(driver):
+    for _ in range(2):
+        with as_a_test_case():
+            assert run(driver, [ADD, CREATE, FILL, JOIN]) == [("a",)]

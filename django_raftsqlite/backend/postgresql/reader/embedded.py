@@ -1,8 +1,8 @@
 """The ORM's SELECT within a site's SQL, as in ``f"DELETE FROM t WHERE id IN ({sql})"``.
 
 That SELECT is SQLite's, and the text around it is PostgreSQL's. So a compiler ends the SQL that it hands out with a
-*label*: a comment with its length, its checksum, and the names and types of its columns. The reader takes the SELECT
-for a table. If a site has edited the SELECT, the label no longer fits, and the whole text is SQLite's.
+*label*: a comment with the number and the checksum of its tokens, and the names and types of its columns. The reader
+takes the SELECT for a table. An edited SELECT mixes both dialects, and is refused.
 """
 
 from __future__ import annotations
@@ -10,23 +10,39 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
-from urllib.parse import quote, unquote
 from zlib import crc32
 
 from ....core.sqlite.sql.classify import markers
-from ....core.sqlite.text import comments, folded, names, quoted
-from ...own_sql import MARK
+from ....core.sqlite.text import (
+    Token,
+    comments,
+    folded,
+    from_comment,
+    in_comment,
+    located_tokens,
+    quoted,
+    tokens,
+)
+from ...own_sql import MARK, is_marked
 from ..expressions.sql import fill
 from ..translations import Sql
 from .datatypes import name_of_type, type_named
-from .errors import OnlyForSqlite
+from .errors import unsupported
 from .parameters import Parameters
 from .parser import Tree, nodes_of, numbered
 from .rows import Shape, name_at
+from .scopes import Reading
 from .sources import Cte
 from .values import as_sqlites
 
 _LABEL: Final = re.compile(rf" {re.escape(MARK)} (/\* rows (\d{{1,9}}) ([0-9a-f]{{8}}) ([^*]*) \*/)")
+_AFTER_A_TABLE: Final = frozenset(
+    (
+        *(")", ";", "WHERE", "ORDER", "LIMIT", "OFFSET", "FETCH", "FOR"),
+        *("UNION", "INTERSECT", "EXCEPT", "ON", "RETURNING", "WITH"),
+    )
+)
+"""The tokens that may follow the ORM's SELECT. Any other, such as AND, would continue one of its clauses."""
 
 
 class Embedded(NamedTuple):
@@ -36,16 +52,34 @@ class Embedded(NamedTuple):
     shapes: list[Shape]
     places: range
 
+    @property
+    def locks_rows(self) -> bool:
+        return bool(markers(self.sql))
 
-def as_tables(selects: Mapping[str, Embedded], trees: list[Tree], parameters: Parameters) -> dict[str, Cte]:
-    """Return the tables for some SELECTs. Raise OnlyForSqlite if one reads a CTE of the trees, which we rename."""
+    def with_slots(self, parameters: Parameters) -> Sql:
+        return self.sql, [parameters.spelled(each, as_sqlites) for each in self.places]
+
+
+def as_tables(
+    selects: Mapping[str, Embedded], trees: list[Tree], parameters: Parameters, reading: Reading
+) -> dict[str, Cte]:
+    """Return the tables for some SELECTs. Refuse one that reads a CTE of the trees, since we rename those."""
     ctes = {folded(each["ctename"]) for kind, each in nodes_of(trees if selects else []) if kind == "CommonTableExpr"}
-    tables = {}
-    for name, (sql, shapes, places) in selects.items():
-        if not ctes.isdisjoint(names(sql)):
-            raise OnlyForSqlite
-        tables[name] = table_of((sql, [parameters.spelled(each, as_sqlites) for each in places]), shapes)
-    return tables
+    for select in selects.values():
+        if ctes and (both := ctes & _tables_of(select.sql)):
+            raise unsupported(f'a CTE named "{min(both)}" beside the ORM\'s SELECT of a table of that name')
+        reading.locks_rows |= select.locks_rows
+    return {name: table_of(each.with_slots(parameters), each.shapes) for name, each in selects.items()}
+
+
+def _tables_of(sql: str) -> set[str]:
+    """Return the names that may be tables of the ORM's SQL. A column in a list has its table before it."""
+    words = [*tokens(sql), Token("other", "")]
+    return {
+        folded(name.name)
+        for before, name, after in zip(words, words[1:], words[2:], strict=False)
+        if before.text.upper() in {"FROM", "JOIN", ","} and after.text not in {".", "("}
+    }
 
 
 def table_of(sql: Sql, shapes: Sequence[Shape]) -> Cte:
@@ -54,46 +88,77 @@ def table_of(sql: Sql, shapes: Sequence[Shape]) -> Cte:
     return Cte(fill(f'(WITH "the rows"({columns}) AS ({{0}}) SELECT * FROM "the rows")', sql), shapes)
 
 
-def _checksum(sql: str) -> str:
-    return f"{crc32(sql.encode(errors='replace')):08x}"
+def _outline(sql: str) -> list[tuple[int, str]]:
+    """Return the tokens of a text with their positions, and with "?" for each placeholder and constant.
+
+    So `n > %s` has the same tokens as `n > -4`, which ``str(queryset.query)`` makes of it.
+    """
+    text = re.sub(r"%|-(?=\d)", " ", sql.replace("%s", "? "))
+    return [
+        (start, "?" if kind == "string" or word[0].isdigit() or word in {"True", "False"} else word)
+        for start, (kind, word) in located_tokens(text)
+    ]
+
+
+def _checksum(outline: list[tuple[int, str]]) -> str:
+    return f"{crc32(' '.join(word for _, word in outline).encode(errors='replace')):08x}"
 
 
 def labelled(sql: str, shapes: Sequence[Shape]) -> str:
-    """Return the ORM's SQL with the comment that says that it is SQLite's, and a plain SELECT also with its label."""
-    if not shapes or markers(sql):  # the driver finds no row locks within a subquery
+    """Return the ORM's SQL with the comment that says that it is SQLite's, and a SELECT also with its label."""
+    if not shapes:
         return f"{sql} {MARK}"
-    # Django would interpret a percent sign.
-    columns = (f"{quote(each.name, safe='').replace('%', '=')}:{name_of_type(each.field)}" for each in shapes)
-    return f"{sql} {MARK} /* rows {len(sql)} {_checksum(sql)} {' '.join(columns)} */"
+    outline = _outline(sql)
+    columns = (f"{in_comment(each.name)}:{name_of_type(each.field)}" for each in shapes)
+    return f"{sql} {MARK} /* rows {len(outline)} {_checksum(outline)} {' '.join(columns)} */"
 
 
 def _shape(column: str) -> Shape:
     name, _, type_name = column.partition(":")
-    return Shape(unquote(name.replace("=", "%")), type_named(type_name))
+    return Shape(from_comment(name), type_named(type_name))
+
+
+def is_marked_by_site(sql: str) -> bool:
+    """Return whether a text has the comment that says that it is SQLite's, apart from the ORM's labels."""
+    return is_marked(_LABEL.sub("", sql))
 
 
 def taken_apart(sql: str, params: Any) -> tuple[str, dict[str, Embedded]]:
     """Return a text in which a table's name stands for each labelled SELECT, and those SELECTs by name."""
-    if "/* rows " not in sql or not isinstance(params, list | tuple):
+    if "/* rows " not in sql or is_marked_by_site(sql):
         return sql, {}
     starts = {start for start, _ in comments(sql)}  # a label within a string is a part of that string
     found: dict[str, Embedded] = {}
     parts = []
     end = count = 0
     for label in (each for each in _LABEL.finditer(sql) if each.start(1) in starts):
-        start = label.start() - int(label[2])
+        start = _start_of_select(sql, label, end)
         select = sql[start : label.start()]
-        if start < end or _checksum(select) != label[3]:
-            return sql, {}
-        before = count + _placeholders(sql[end:start])
-        count = before + _placeholders(select)
+        before = count + _placeholders(sql[end:start], params)
+        count = before + _placeholders(select, params)
         name = f"raftsqlite select {len(found)}"
-        found[name] = Embedded(select, list(map(_shape, label[4].split())), range(before, count))
+        in_format_style = select.replace("%", "%%") if params is None else select
+        found[name] = Embedded(in_format_style, list(map(_shape, label[4].split())), range(before, count))
         # The placeholders stay in a comment, so that all parameters keep their numbers.
         parts += [sql[end:start], f"SELECT * FROM {quoted(name)} /* {'%s ' * (count - before)}*/"]
         end = label.end()
     return "".join([*parts, sql[end:]]), found
 
 
-def _placeholders(sql: str) -> int:
-    return len(numbered(sql, has_parameters=True).keys)
+def _start_of_select(sql: str, label: re.Match[str], earliest: int) -> int:
+    """Return where the SELECT before a label begins. Refuse it if a site has edited it."""
+    outline = _outline(sql[earliest : label.start()])[-int(label[2]) :]
+    following = next(tokens(sql[label.end() :]), Token("other", ";"))
+    if _checksum(outline) != label[3] or following.text.upper() not in _AFTER_A_TABLE:
+        raise unsupported("the ORM's SELECT with a changed text, unlike one in a subquery,")
+    return earliest + outline[0][0]
+
+
+def only_select(outer_sql: str, selects: Mapping[str, Embedded]) -> Embedded | None:
+    """Return the ORM's SELECT if a text that was taken apart has nothing else."""
+    words = [each.name for each in tokens(outer_sql) if each.text != ";"] if len(selects) == 1 else []
+    return selects.get(words[3]) if len(words) == 4 and words[:3] == ["SELECT", "*", "FROM"] else None
+
+
+def _placeholders(sql: str, params: Any) -> int:
+    return len(numbered(sql, has_parameters=True).keys) if isinstance(params, list | tuple) else 0

@@ -160,7 +160,8 @@ class OwnExpressions:
         if not is_sites(node) or not self._is_for_postgresql(node):
             return False
         sql, params = Recorder(self.compiler, lambda _: False).write(node)
-        sql, _ = taken_apart(sql, params)
+        with naming(sql):
+            sql, _ = taken_apart(sql, params)
         if is_marked(sql):
             return False
         try:
@@ -182,7 +183,7 @@ class OwnExpressions:
         parameters = Parameters(values_of(params, parsed.keys), connection, is_kept=False)
         reading = Reading(connection, self.compiler, parameters, Catalog(connection), read_select, is_projects, True)
         scope = self._with_operands(self._scope(reading), recorder)
-        scope.ctes |= as_tables(selects, [tree], parameters)
+        scope.ctes |= as_tables(selects, [tree], parameters, reading)
         with connection.wrap_database_errors:
             found = read(tree, scope)
         return found if isinstance(found, Row) else resolved(found) if kind(found) != "unknown" else _untyped(found)

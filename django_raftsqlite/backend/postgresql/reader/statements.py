@@ -20,7 +20,7 @@ from . import results, sqlites
 from .conversions import resolved
 from .datatypes import field_of_value
 from .definitions import read_definition, read_table_as
-from .embedded import Embedded, as_tables, taken_apart
+from .embedded import as_tables, is_marked_by_site, only_select, taken_apart
 from .errors import OnlyForSqlite, Refused, naming, unsupported
 from .nodes import kind
 from .own_expressions import reading_within
@@ -112,15 +112,10 @@ def prepare(sql: str, params: Any, connection: Any, define: Define | None = None
         with suppress(Unfit):
             if plan.is_current(connection):
                 return plan.bound(sql, params, connection)
-    outer_sql, selects = taken_apart(sql, params)
-    if sqlites.says_so(outer_sql):
-        plan = _Plan(None)
-        is_kept = True
-    elif first_word(sql) == "EXPLAIN":
+    if first_word(sql) == "EXPLAIN" and not is_marked_by_site(sql):
         return _explained(sql, params, connection)
-    else:
-        with naming(sql):
-            plan, is_kept = _planned(outer_sql, params, Catalog(connection, define or local_definition), selects)
+    with naming(sql):
+        plan, is_kept = _planned(sql, params, Catalog(connection, define or local_definition))
     if is_kept and has_todays_tables:
         _plans.put(key, (plan, *plans)[:_MOST_PLANS], len(sql) + len(plan.prepared.sql if plan.prepared else ""))
     return plan.bound(sql, params, connection)
@@ -137,8 +132,11 @@ def _explained(sql: str, params: Any, connection: Any) -> Prepared:
     return Prepared(sql[:start] + prepared.sql, prepared.params)
 
 
-def _planned(sql: str, params: Any, catalog: Catalog, selects: Mapping[str, Embedded]) -> tuple[_Plan, bool]:
+def _planned(sql: str, params: Any, catalog: Catalog) -> tuple[_Plan, bool]:
     """Return the plan for a text and these parameters, and whether it may be kept."""
+    sql, selects = taken_apart(sql, params)
+    if sqlites.says_so(sql):
+        return _Plan(None), True
     try:
         parsed = parse_with(sql, params)._replace(selects=selects)
     except OnlyForSqlite:
@@ -197,10 +195,14 @@ READERS: Final[dict[str, Callable[[Tree, Scope], Statement]]] = {
 
 
 def _prepared(parsed: Parsed, reading: Reading) -> Prepared:
+    if (select := only_select(parsed.text, parsed.selects)) is not None:  # the driver then locks its rows, not tables
+        names = tuple(Described(each.name) for each in select.shapes)
+        fields = [each.field for each in select.shapes]
+        return Prepared(*select.with_slots(reading.parameters), names, fields, select.locks_rows)
     name, tree = split(parsed.trees[0])
     verb = first_word(parsed.text)
     parameters = reading.parameters.as_constants() if verb in {"CREATE", "ALTER"} else reading.parameters
-    scope = Scope(reading, ctes=as_tables(parsed.selects, parsed.trees, parameters))
+    scope = Scope(reading, ctes=as_tables(parsed.selects, parsed.trees, parameters, reading))
     table_sql = ""
     if name == "CreateTableAsStmt" and (both := read_table_as(tree, scope)):
         table_sql = both[0]

@@ -303,12 +303,17 @@ def _write(connection: apsw.Connection, sql: str, verb: str) -> Classified:
     )
 
 
+def mixes_private_tables() -> NotSupportedError:
+    """Return the error for a write to a replicated table that uses a temporary or an attached one."""
+    return NotSupportedError(
+        "A replicated write cannot use temporary or attached tables: only this connection has them. Copy the"
+        " rows through the application, or use a common table expression."
+    )
+
+
 def _private_write(sql: str, verb: str, details: Actions) -> Classified:
     if "main" in details.written:
-        raise NotSupportedError(
-            "A replicated write cannot use temporary or attached tables: only this connection has them. Copy the"
-            " rows through the application, or use a common table expression."
-        )
+        raise mixes_private_tables()
     writes_within = bool(details.changes.keys() - {None})
     if writes_within and any(within and "changes" in names for within, names in details.calls.items()):
         raise NotSupportedError("A temporary trigger that writes cannot use changes(). Use EXISTS or an upsert.")

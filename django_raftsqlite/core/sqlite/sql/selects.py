@@ -7,12 +7,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing
 from itertools import islice
 from typing import Any, NamedTuple
-from urllib.parse import quote, unquote
 
 import apsw
 
 from ..entry import Parameters, Row
-from ..text import Token, cached_if_short, comments, folded, outer_tokens, quoted
+from ..text import Token, cached_if_short, comments, folded, from_comment, in_comment, outer_tokens, quoted
 from .classify import markers
 
 _ROOT_PAGES = (
@@ -28,7 +27,7 @@ _MARKER_AND_OPTIONS = re.compile(rf"/\* raftsqlite: for update( [a-z ]+)? \*/(?:
 def locking_options(of: Iterable[str], *, no_key: bool) -> str:
     """Return the comment that follows the marker for ``FOR NO KEY UPDATE`` and ``OF``. ``of`` holds SQL names."""
     names = [Token("quoted" if name.startswith('"') else "word", name).name for name in of]
-    listed = "".join(quote(name, safe="").replace("%", "=") + " " for name in names)  # Django interprets a %
+    listed = "".join(in_comment(name) + " " for name in names)
     return f" /* raftsqlite: {'no key ' * no_key}of {listed}*/" if listed or no_key else ""
 
 
@@ -39,7 +38,7 @@ def with_locking_clauses(sql: str) -> str:
     def clause(found: re.Match[str]) -> str:
         if found.start() not in places:
             return found[0]
-        names = ", ".join(quoted(unquote(each.replace("=", "%"))) for each in (found[3] or "").split())
+        names = ", ".join(quoted(from_comment(each)) for each in (found[3] or "").split())
         return f"FOR {found[2] or ''}UPDATE{names and ' OF '}{names}{found[1] or ''}"
 
     return _MARKER_AND_OPTIONS.sub(clause, sql) if places else sql
@@ -118,7 +117,7 @@ def _marker_options(sql: str, start: int) -> tuple[list[str], bool]:
     options = _OPTIONS.search(sql, start)
     if options is None:
         return [], False
-    return [unquote(name.replace("=", "%")) for name in options[2].split()], bool(options[1])
+    return list(map(from_comment, options[2].split())), bool(options[1])
 
 
 def _numeric_slice(sql: str, start: int, end: int) -> tuple[int, int | None, int]:
