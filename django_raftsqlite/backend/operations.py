@@ -60,6 +60,21 @@ class DatabaseOperations(SQLiteDatabaseOperations):
         marker = FOR_UPDATE_NOWAIT if nowait else FOR_UPDATE_SKIP_LOCKED if skip_locked else FOR_UPDATE
         return marker + locking_options(of, no_key=no_key)
 
+    def return_insert_columns(self, fields: Any) -> Any:
+        """Return the clause RETURNING for Django 5.2."""
+        return self._returning_generated(fields) or super().return_insert_columns(fields)
+
+    def returning_columns(self, fields: Any) -> Any:
+        """Return the clause RETURNING for later versions of Django."""
+        return self._returning_generated(fields) or super().returning_columns(fields)  # type: ignore[misc]
+
+    def _returning_generated(self, fields: Any) -> Any:
+        if self.connection.compatibility != "sqlite" or not any(each.generated for each in fields or ()):
+            return None
+        from .lossless.generated import returning  # noqa: PLC0415 - start-up needs none of the translations
+
+        return returning(fields, self.connection)
+
     def bulk_batch_size(self, fields: Any, objs: Any) -> int:
         size = super().bulk_batch_size(fields, objs)
         # Only bulk_update() names the primary key twice. The time of its CASE grows with the square of the batch.

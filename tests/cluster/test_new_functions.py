@@ -5,14 +5,17 @@ from __future__ import annotations
 from contextlib import closing
 from dataclasses import replace
 
+import apsw
 import pytest
 
+from django_raftsqlite.core.common.progress import SILENT
 from django_raftsqlite.core.common.protocols import NEW_PREFIX, NEWEST, OLDEST
 from django_raftsqlite.core.driver.connection import Connection
 from django_raftsqlite.core.driver.functions import capabilities
 from django_raftsqlite.core.exceptions import NotSupportedError
 from django_raftsqlite.core.sqlite.errors import POSTGRESQL_PREFIXES
 from django_raftsqlite.core.sqlite.sql import direct_writes
+from django_raftsqlite.ops.backups import restoring
 from tests.support.nodes import InProcessNodes, eventually, read, write
 
 TWICE = f"{NEW_PREFIX}twice"
@@ -63,6 +66,16 @@ def test_only_reads_use_a_new_function_while_a_member_is_old(mixed, monkeypatch)
                     connection.execute(sql)
         connection.commit()
         assert connection.execute("SELECT n FROM t").fetchall() == [(f"{TWICE}(2)",)]
+
+
+def test_a_file_whose_schema_has_a_new_function_is_not_loaded_while_a_member_is_old(mixed, monkeypatch, tmp_path):
+    monkeypatch.setattr(capabilities, "CONNECT_TIMEOUT_SECONDS", 0.0)
+    eventually(lambda: "at most" in "".join(mixed.nodes[0].status()["protocol"]["waits_for"]), "it knows the old one")
+    monkeypatch.setattr(restoring, "open_node", lambda _: mixed.nodes[0])
+    with closing(apsw.Connection(str(file := tmp_path / "newer.sqlite3"))) as newer:
+        newer.execute(f"CREATE TABLE t (n); CREATE VIEW shown AS SELECT {TWICE}(n) FROM t")
+    with pytest.raises(restoring.RestoreFailed, match=f"{TWICE}.*, which needs protocol {NEWEST}"):
+        restoring.Ready(mixed.configs[0], file, SILENT).restore()
 
 
 def test_a_write_with_a_new_function_waits_for_the_protocol_once_all_are_upgraded(mixed, monkeypatch):

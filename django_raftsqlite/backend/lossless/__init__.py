@@ -9,6 +9,7 @@ Django's SQL, so that plain SQLite can still use the file.
 - ``marked`` keeps the type of a JSON key on its way through subqueries and unions.
 - ``assignment`` checks values on their way into a column.
 - ``stored`` compares a stored decimal as the value that is read from it.
+- ``generated`` computes a generated time or JSON value again, if the schema has lost a part of it.
 - ``columns`` converts the values of a field that a migration alters.
 - ``schemas`` compares with what a schema has computed in floats, and keeps its indexes in use.
 - ``inexact`` finds what a schema would compute wrongly.

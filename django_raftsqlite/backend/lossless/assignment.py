@@ -61,7 +61,7 @@ def _assigned_expression(field: Any, node: Any) -> Any:
         return _fitted_constant(node, field) if isinstance(column, models.DecimalField) else node
     if has_own_column(column):
         return node
-    return Rewritten(node, lambda each, compiler: _converted(each, compiler, column), column)
+    return Rewritten(node, lambda each, compiler: converted(each, compiler, column), column)
 
 
 def assigned_constant(field: Any, value: Any, connection: Any) -> Any:
@@ -84,7 +84,7 @@ def _fitted_constant(node: Any, field: Any) -> Any:
     )
 
 
-def _converted(node: Any, compiler: Any, column: Any) -> Sql:
+def converted(node: Any, compiler: Any, column: Any) -> Sql:
     """Return the SQL of a node in the form that a column holds."""
     target = types.type_of_field(column)
     if target.kind == "numeric":

@@ -23,7 +23,8 @@ from ..postgresql.expressions.memo import memo, with_memo
 from ..postgresql.expressions.sql import Rewritten, replaced
 from ..postgresql.expressions.wide_decimals import as_written
 from ..postgresql.shared_compilers import AggregatingExactly, KnowingForms, SelectingExactly, Updating
-from . import json, marked, stored
+from ..postgresql.translations import Sql
+from . import generated, json, marked, stored
 from .assignment import assigned
 from .dialect import SQLITE
 from .expressions import translation, translations_of
@@ -72,13 +73,21 @@ class Translating(KnowingForms, plain_compiler.WithinLimits):
     writes_schema = False
 
     def compile(self, node: Any) -> Any:
-        is_djangos = not stored.is_generated(node) if type(node) is Col else not translations_of(node.__class__)
+        if type(node) is Col:
+            is_djangos = not (stored.is_generated(node) or generated.is_lossy(node, self.connection))
+        else:
+            is_djangos = not translations_of(node.__class__)
         if is_djangos or _is_ordinary(node) or not self._translates():
             return super().compile(node)
         if memo.get() is None or dialect.get() is not SQLITE:
             with self.connection.wrap_database_errors:
                 return in_dialect(SQLITE, with_memo, Translating.compile, self, node)
-        found = stored.as_read(node, self) if type(node) is Col else translation(node, self)
+        if type(node) is Col:
+            found: Sql | None = (stored.as_read if stored.is_generated(node) else generated.computed_again)(
+                node, self
+            )
+        else:
+            found = translation(node, self)
         return super().compile(node) if found is None else (found[0], plain_compiler.Parameters(found[1]))
 
     def _translates(self) -> bool:
@@ -128,6 +137,7 @@ class SQLCompiler(SelectingExactly, Translating, plain_compiler.SQLCompiler):
     """The compiler of SELECT. ``gives_result`` is true if Python reads its rows, and no other SQL."""
 
     gives_result = False
+    qualify: Any
 
     def execute_sql(self, *args: Any, **kwargs: Any) -> Any:
         self.gives_result = True
@@ -139,6 +149,12 @@ class SQLCompiler(SelectingExactly, Translating, plain_compiler.SQLCompiler):
         if not (self.query.annotations or self.query.combinator or self.column_types):
             return super().as_sql(*args, **kwargs)
         return self._checked(partial(super().as_sql, *args, **kwargs))
+
+    def pre_sql_setup(self, with_col_aliases: bool = False) -> Any:
+        found = super().pre_sql_setup(with_col_aliases)
+        if self.qualify:
+            self.qualify = marked.with_keys_compared_within(self.qualify)
+        return found
 
     def _column(self, node: Any, common: types.Type | None) -> Any:
         return None if common is None and _is_ordinary_result(node) else super()._column(node, common)
@@ -190,6 +206,7 @@ class SQLAggregateCompiler(AggregatingExactly, Translating, django_compiler.SQLA
     """The compiler of an aggregate over a subquery."""
 
     def as_sql(self) -> Any:  # type: ignore[override]
+        marked.compare_keys_in_subquery(self.query)
         return self._checked(super().as_sql)
 
 

@@ -11,9 +11,11 @@ from typing import Any, Final
 
 from django.db import models
 from django.db.models import functions, lookups
+from django.db.models.expressions import Ref
 from django.db.models.sql import Query
 
 from ..postgresql.expressions import types
+from ..postgresql.expressions.rewriting import walk
 from ..postgresql.expressions.sql import Rewritten, fill, ordinary, replaced
 from ..postgresql.translations import Sql, writes_own_sql
 from .json import is_key, located
@@ -79,6 +81,34 @@ def _columns(query: Any) -> list[Any]:
 
 def _are_same(first: Any, second: Any) -> bool:
     return all(one is other for one, other in zip(first, second, strict=True))
+
+
+def with_keys_compared_within(condition: Any) -> Any:
+    """Return a filter on windows whose lookups of keys are columns of the inner query, which has their documents."""
+    lookups_of_keys = (each for each in condition.leaves() if is_key(getattr(each, "lhs", None)))
+    wrapped = {each: _is_true(models.ExpressionWrapper(each, models.BooleanField())) for each in lookups_of_keys}
+    return condition.replace_expressions(wrapped)
+
+
+def compare_keys_in_subquery(query: Any) -> None:
+    """Move the lookups of keys from the aggregates over a subquery into that subquery, which has their documents."""
+    inner = query.inner_query
+    moved = {}
+    for node in () if inner.combinator else (each for total in query.annotations.values() for each in walk(total)):
+        if isinstance(node, models.Lookup) and type(node.lhs) is Ref and node.rhs_is_direct_value():
+            (source,) = node.lhs.get_source_expressions()
+            if is_key(source) and node not in moved:
+                name = f"__key{len(moved)}"
+                lookup = source.get_lookup(node.lookup_name)(source, node.rhs)  # a key has lookups of its own
+                inner.add_annotation(models.ExpressionWrapper(lookup, models.BooleanField()), name)
+                moved[node] = _is_true(Ref(name, inner.annotations[name]))
+    for name, total in query.annotations.items():
+        query.annotations[name] = total.replace_expressions(moved)
+    query.set_annotation_mask(query.annotation_select_mask)  # which makes Django read the annotations again
+
+
+def _is_true(node: Any) -> Any:
+    return lookups.Exact(node, True)
 
 
 def read(value: Any, _expression: Any, _connection: Any) -> Any:

@@ -23,7 +23,8 @@ _MOST_UNITS: Final = 10**13
 _WHOLE: Final = (functions.Ceil, functions.Floor, functions.Sign)
 
 
-def _as_in_schema(node: Any, compiler: Any) -> Sql:
+def as_in_schema(node: Any, compiler: Any) -> Sql:
+    """Return Django's SQL for a node, as a schema has it."""
     before, compiler.writes_schema = compiler.writes_schema, True
     try:
         found: Sql = compiler.compile(node) if isinstance(node, models.Lookup) else ordinary(node, compiler)
@@ -47,7 +48,7 @@ def _of_index(node: Any, compiler: Any) -> Sql | None:
     """Return an expression as an index has it, or None if none has it, or if that SQL is wrong."""
     if type(node) is Col or not hasattr(node, "contains_aggregate"):
         return None
-    found = indexed(node, compiler, _as_in_schema)
+    found = indexed(node, compiler, as_in_schema)
     return found if found and all(map(_is_near_in_floats, walk(node))) else None
 
 
@@ -66,7 +67,7 @@ def order(node: Any, compiler: Any) -> Sql | None:
 def lookup(node: Any, compiler: Any) -> Sql | None:
     """Return a lookup on an expression that an index has."""
     if stored.is_generated(node.lhs) and isinstance(node, lookups.IsNull):
-        return _as_in_schema(node, compiler)
+        return as_in_schema(node, compiler)
     if stored.is_stored(node.lhs) and not isinstance(node, lookups.IsNull):
         return _on_stored(node, compiler)
     if not node.rhs_is_direct_value() and not _computes_decimals(node) and (sql := _of_index(node, compiler)):

@@ -13,11 +13,12 @@ import apsw
 from ...core.common.encryption import NO_KEY, KeyFile, UnusableKey
 from ...core.common.progress import SILENT, Progress
 from ...core.driver.errors import borrowed
+from ...core.driver.functions.capabilities import refuse_too_new_function
 from ...core.exceptions import Error
 from ...core.node.api import NodeConfig
 from ...core.node.registry import open_node
 from ...core.sqlite.file.copying import SPARE_BYTES, Layout, NoSpace, layout_of, need_space
-from ...core.sqlite.replay.restoring import UnfitFile, prepare
+from ...core.sqlite.replay.restoring import UnfitFile, definitions_in, prepare
 from ...core.sqlite.tables import holds_tables
 from .keeping import NoBackup, fetch
 from .manifest import Manifest
@@ -56,6 +57,8 @@ class Ready:
         seen = 0
         try:
             _check_space(node.status(), self.size)
+            with borrowed(node.readers) as reader:
+                refuse_too_new_function(node, lambda: reader, definitions_in(self.path), self.config.timeout)
             wait_for_archive(self.config)  # which must show that the former database's states have ended
             with self.progress.step("sending the database to the cluster", self.size) as advance:
 

@@ -29,7 +29,7 @@ def _cached_queries(shop):
     return Job(ask, shop.stock)
 
 
-@trial("django-cachalot", "cachalot")
+@trial("django-cachalot", "cachalot", keeps_state=True)
 def cachalot(shop):
     return _cached_queries(shop)
 
@@ -57,8 +57,14 @@ def cacheops(shop):
     if "cache" in DATABASES:
         CONSTANCE_DATABASE_CACHE_BACKEND = "default"
     """,
+    keeps_state=True,
 )
 def constance(shop):
+    def fill():
+        from constance import config
+
+        config.MOTTO = f"not {config.MOTTO}"
+
     def ask():
         from constance import config
         from constance.models import Constance
@@ -68,10 +74,10 @@ def constance(shop):
         config.MOTTO = "été"
         yield config.RATE, config.MOTTO, list(Constance.objects.order_by("key").values_list("key", "value"))
 
-    return Job(ask)
+    return Job(ask, fill)
 
 
-@trial("django-waffle", "waffle")
+@trial("django-waffle", "waffle", keeps_state=True)
 def waffle(shop):
     def is_on(name):
         from django.test import RequestFactory
@@ -81,17 +87,23 @@ def waffle(shop):
         request.user = shop.user(name)
         return flag_is_active(request, "beta")
 
-    def ask():
+    def fill():
         from waffle.models import Flag
 
         flag = Flag.objects.create(name="beta")
+        assert not is_on("ann")  # which the cache now says
         flag.users.add(shop.user("ann"))
+
+    def ask():
+        from waffle.models import Flag
+
+        flag = Flag.objects.get(name="beta")
         yield bool(is_on("ann")), bool(is_on("bob"))
         flag.everyone = True
         flag.save()
         yield is_on("bob")
 
-    return Job(ask)
+    return Job(ask, fill)
 
 
 @trial(

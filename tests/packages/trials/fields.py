@@ -167,20 +167,22 @@ def safedelete(shop):
     return Job(ask)
 
 
-@trial("django-solo", "solo", settings='SOLO_CACHE = "default"')
+@trial("django-solo", "solo", settings='SOLO_CACHE = "default"', keeps_state=True)
 def solo(shop):
     from solo.models import SingletonModel
 
     class Setup(SingletonModel):
         owner = models.ForeignKey(shop.User, models.CASCADE, null=True)
 
-    def ask():
+    def fill():
         setup = Setup.get_solo()
         setup.owner = shop.user("ann")
         setup.save()
+
+    def ask():
         yield Setup.get_solo().owner.username, Setup.objects.count()
 
-    return Job(ask)
+    return Job(ask, fill)
 
 
 @trial("django-countries", "django_countries")

@@ -557,3 +557,53 @@ def test_groups_are_sorted_by_a_sum_of_no_row(rows: Any) -> None:
     rows.bulk_create([Entry(n=2, price=1), Entry(n=1, price=1)])
     totals = rows.values_list("n").annotate(paid=Sum("price", filter=Q(id__in=[]))).order_by("paid", "n")
     assert list(totals) == [(1, None), (2, None)]
+
+
+KEYS = ("12", 12, "true", True, 2**70)
+
+
+@pytest.mark.parametrize("value", KEYS)
+def test_a_key_keeps_its_type_beside_a_filter_on_a_window_and_in_an_aggregate_of_a_slice(
+    rows: Any, value: Any
+) -> None:
+    rows.bulk_create([Entry(price=1, data={"a": each}) for each in KEYS])
+    keyed = rows.annotate(key=F("data__a"))
+    ranked = keyed.annotate(rank=Window(Rank(), order_by="id"))
+    found = ranked.filter(Q(key=value) | Q(rank=0)).values_list("key", flat=True)
+    assert list(map(repr, found)) == [repr(value)]
+    assert keyed[:9].aggregate(n=Count("id", filter=Q(key=value))) == {"n": 1}
+
+
+@isolate_apps("django_raftsqlite")
+def test_a_generated_time_or_key_keeps_its_value(database: None) -> None:
+    def generated(expression: Any, field: Any) -> Any:
+        return models.GeneratedField(expression=expression, output_field=field, db_persist=True)
+
+    class Visit(models.Model):
+        earlier = models.ForeignKey("self", models.CASCADE, null=True)
+        start = models.DateTimeField()
+        day = models.DateField()
+        length = models.DurationField()
+        data = models.JSONField()
+        clock = generated(Cast("start", models.TimeField()), models.TimeField())
+        due = generated(F("day") + F("length"), models.DateTimeField())
+        key = generated(F("data__a"), models.JSONField())
+        end = generated(F("start") + F("length"), models.DateTimeField())
+
+        class Meta:
+            app_label = "django_raftsqlite"
+            indexes = (models.Index(fields=["end"], name="visit_end"),)
+
+    with connection.schema_editor() as editor:
+        editor.create_model(Visit)
+    try:
+        length = timedelta(hours=2, microseconds=5)
+        visit = Visit.objects.create(start=MOMENT, day=MOMENT.date(), length=length, data={"a": "12"})
+        right = {"clock": MOMENT.time(), "due": datetime(2024, 5, 1, tzinfo=UTC) + length, "key": "12"}
+        assert {name: getattr(visit, name) for name in right} == right
+        assert list(Visit.objects.filter(**right).values(*right)) == [right]
+        assert list(Visit.objects.values_list("earlier__clock", "earlier__key")) == [(None, None)]
+        assert "visit_end" in Visit.objects.filter(end=MOMENT).explain()
+    finally:
+        with connection.schema_editor() as editor:
+            editor.delete_model(Visit)

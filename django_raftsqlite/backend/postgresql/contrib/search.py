@@ -8,12 +8,16 @@ from functools import partial
 from typing import Any, Final
 
 from django.contrib.postgres import lookups, search
+from django.db.models import TextField
 from django.db.models.expressions import Col
+from django.db.models.functions import Cast
 
 from ...functions.search import headlines, queries
+from ..containers import element_field, field_of, is_array
 from ..expressions.casts import as_text
 from ..expressions.search import call_by_name, cast, computed, configured, constant, operand, plain_call, to_tsvector
 from ..expressions.sql import argument, call, fill, joined
+from ..expressions.types import type_of_field
 from ..translations import Sql, translates
 
 _MAX_TERMS: Final = 16
@@ -31,9 +35,17 @@ def _config(node: Any, compiler: Any) -> Sql:
     return argument(node.config, compiler)
 
 
+def _as_document(node: Any, compiler: Any) -> Sql:
+    """Return a node's text. The stored form of an array has the same words only if its elements are texts."""
+    field = field_of(node)
+    if is_array(field) and type_of_field(element_field(field)).kind != "text":
+        node = Cast(node, TextField())
+    return as_text(node, compiler)
+
+
 @translates(search.SearchVector)
 def _vector(node: Any, compiler: Any) -> Sql:
-    texts = [fill("ifnull({0}, '')", argument(each, compiler, as_text)) for each in node.source_expressions]
+    texts = [fill("ifnull({0}, '')", argument(each, compiler, _as_document)) for each in node.source_expressions]
     sql = to_tsvector(configured(node.config, compiler), joined(" || ' ' || ", texts))
     return call("pg1_setweight", sql, argument(node.weight, compiler)) if node.weight else sql
 

@@ -209,6 +209,12 @@ def prepare(source: Path, target: Path, layout: Layout, registrars: Iterable[Reg
         raise
 
 
+def definitions_in(path: Path) -> str:
+    """Return the SQL of a prepared file's schema, as one script."""
+    with _opened(path) as connection:
+        return str(connection.execute("SELECT group_concat(sql, ';\n') FROM sqlite_schema").get)
+
+
 def keep_counters(path: Path, counters: Mapping[str, int]) -> None:
     """Raise the counters of a prepared file, and mark it so that each node adds those of the replaced database."""
     with _opened(path) as connection, connection:
