@@ -129,6 +129,14 @@ def setup_name(request: pytest.FixtureRequest) -> Iterator[str]:
 
 
 @pytest.fixture(autouse=True)
+def _new_templates_afterwards() -> Iterator[None]:
+    """A test may plant a fault in a translation, whose SQL no later test may get."""
+    yield
+    if templates := sys.modules.get("django_raftsqlite.backend.prepared.templates"):
+        templates.entries.clear()
+
+
+@pytest.fixture(autouse=True)
 def _real_time_afterwards() -> Iterator[None]:
     yield
     clocks.patches.undo()

@@ -6,6 +6,7 @@
   ``introspection``, ``operations``, ``placeholders``, and ``schema`` with ``migrating``.
 - ``postgresql`` gives PostgreSQL's answers, if the settings ask for them. Its SQL calls ``functions``.
   ``lossless`` borrows those of its translations without which SQLite would lose a value.
+- ``prepared`` keeps the SQL that the compilers of both setups have written for each shape of query.
 - ``consistency`` has the read levels, ``tokens`` the sessions' tokens, and ``retrying`` repeats a transaction.
 - ``locking_subqueries`` takes the row locks that a write's subquery asks for.
 - ``cascades`` deletes the chains of rows that are too long for SQLite's own cascade.

@@ -117,12 +117,13 @@ class InsertingPlainRows(compiler.SQLInsertCompiler):
     def assemble_as_sql(self, fields: Any, value_rows: Any) -> Any:
         """Return each row's placeholders and parameters. Django makes several calls for each value."""
         is_plain = _PLAIN_VALUES.issuperset(map(type, chain.from_iterable(value_rows)))
-        if is_plain and not any(map(_has_own_placeholder, fields)):
+        if is_plain and not any(map(has_own_placeholder, fields)):
             return [("%s",) * len(fields)] * len(value_rows), value_rows
         return super().assemble_as_sql(fields, value_rows)
 
 
-def _has_own_placeholder(field: Any) -> bool:
+def has_own_placeholder(field: Any) -> bool:
+    """Return whether a write has other SQL than a placeholder for a field's value."""
     return field is None or hasattr(field, "get_placeholder") or hasattr(field, "get_placeholder_sql")
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import re
 import sys
 from pathlib import Path
@@ -20,6 +21,8 @@ def main() -> int:
     options = _parser().parse_args()
     if options.parallel > 1 and (options.nodes > 1 or options.attached):
         sys.exit("--parallel copies test databases, which --nodes and --attached cannot: use one process")
+    if options.ratio:
+        os.environ["RAFTSQLITE_CHECK_TEMPLATES"] = ""
     ours = Way("ours", options.nodes, options.attached, options.isolation_level, options.setup)
     way = SQLITE3 if options.engine == "sqlite3" or options.baseline else ours
     if not (options.baseline or options.refresh):

@@ -78,6 +78,7 @@ def run_tests(
         folder = Path(name)
         variables = {
             **{key: value for key, value in os.environ.items() if not key.startswith(("DJANGO_", "RAFTSQLITE_"))},
+            "RAFTSQLITE_CHECK_TEMPLATES": os.environ["RAFTSQLITE_CHECK_TEMPLATES"],
             **way.environment(folder),
             **(more or {}),
             # Test databases are created here, so none is left behind, however the suite ends.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -24,6 +25,7 @@ from ..postgresql.expressions.sql import Rewritten, replaced
 from ..postgresql.expressions.wide_decimals import as_written
 from ..postgresql.shared_compilers import AggregatingExactly, KnowingForms, SelectingExactly, Updating
 from ..postgresql.translations import Sql
+from ..prepared.compilers import PreparingDelete, PreparingInsert, PreparingSelect, PreparingUpdate
 from . import generated, json, marked, stored
 from .assignment import assigned
 from .dialect import SQLITE
@@ -98,10 +100,14 @@ class Translating(KnowingForms, plain_compiler.WithinLimits):
         )
         return bool(has_rows and query.alias_cols) and not self.writes_schema
 
-    def _checked(self, as_sql: Any, *arguments: Any) -> Any:
+    def converting(self, method: Callable[..., Any], *arguments: Any) -> Any:
         """Call a method under this setup's rules."""
         with self.connection.wrap_database_errors:
-            return in_dialect(SQLITE, as_sql, *arguments)
+            return in_dialect(SQLITE, method, *arguments)
+
+    def finished(self, sql: str, values: Sequence[Any]) -> Sql:
+        """Return a template's statement."""
+        return sql, tuple(values)
 
     def get_converters(self, expressions: Any) -> Any:
         converters = super().get_converters(expressions)
@@ -133,7 +139,7 @@ def _read_stored(places: int | None, is_wide: bool, value: Any, _expression: Any
     return None if value is None else computed(stored.read, value, places, is_wide)
 
 
-class SQLCompiler(SelectingExactly, Translating, plain_compiler.SQLCompiler):
+class SelectCompiler(SelectingExactly, Translating, plain_compiler.SQLCompiler):
     """The compiler of SELECT. ``gives_result`` is true if Python reads its rows, and no other SQL."""
 
     gives_result = False
@@ -148,7 +154,7 @@ class SQLCompiler(SelectingExactly, Translating, plain_compiler.SQLCompiler):
     def as_sql(self, *args: Any, **kwargs: Any) -> Any:
         if not (self.query.annotations or self.query.combinator or self.column_types):
             return super().as_sql(*args, **kwargs)
-        return self._checked(partial(super().as_sql, *args, **kwargs))
+        return self.converting(partial(super().as_sql, *args, **kwargs))
 
     def pre_sql_setup(self, with_col_aliases: bool = False) -> Any:
         found = super().pre_sql_setup(with_col_aliases)
@@ -207,10 +213,10 @@ class SQLAggregateCompiler(AggregatingExactly, Translating, django_compiler.SQLA
 
     def as_sql(self) -> Any:  # type: ignore[override]
         marked.compare_keys_in_subquery(self.query)
-        return self._checked(super().as_sql)
+        return self.converting(super().as_sql)
 
 
-class SQLInsertCompiler(Translating, plain_compiler.InsertingPlainRows):
+class InsertCompiler(Translating, plain_compiler.InsertingPlainRows):
     """The compiler of INSERT."""
 
     def pre_save_val(self, field: Any, obj: Any) -> Any:
@@ -225,7 +231,7 @@ class SQLInsertCompiler(Translating, plain_compiler.InsertingPlainRows):
         return assigned(field, super().prepare_value(field, given), self.connection)
 
     def as_sql(self) -> Any:  # type: ignore[override]
-        return self._checked(super().as_sql)
+        return self.converting(super().as_sql)
 
 
 def _has_plain_default(field: Any) -> bool:
@@ -233,16 +239,37 @@ def _has_plain_default(field: Any) -> bool:
     return type(field) in types.SIMPLE_FIELDS and not hasattr(field.db_default, "resolve_expression")
 
 
-class SQLUpdateCompiler(Updating, Translating, django_compiler.SQLUpdateCompiler):
+class UpdateCompiler(Updating, Translating, django_compiler.SQLUpdateCompiler):
     """The compiler of UPDATE."""
 
+    assign = staticmethod(assigned)
+
     def as_sql(self) -> Any:  # type: ignore[override]
-        return self._checked(self.assigning_sql, super().as_sql, assigned)
+        return self.converting(self.assigning_sql, super().as_sql)
 
 
-class SQLDeleteCompiler(FollowingChains, Translating, django_compiler.SQLDeleteCompiler):
+class DeleteCompiler(FollowingChains, Translating, django_compiler.SQLDeleteCompiler):
     """The compiler of DELETE."""
 
     def execute_sql(self, *args: Any, **kwargs: Any) -> Any:
         with running_own(self.connection):  # in a migration, only the ORM's DELETE has the foreign keys' actions
             return super().execute_sql(*args, **kwargs)
+
+
+# Django finds the compilers by these names.
+
+
+class SQLCompiler(PreparingSelect, SelectCompiler):
+    """The compiler of SELECT, which compiles each shape once."""
+
+
+class SQLInsertCompiler(PreparingInsert, InsertCompiler):
+    """The compiler of INSERT, which compiles each shape once."""
+
+
+class SQLUpdateCompiler(PreparingUpdate, UpdateCompiler):
+    """The compiler of UPDATE, which compiles each shape once."""
+
+
+class SQLDeleteCompiler(PreparingDelete, DeleteCompiler):
+    """The compiler of DELETE, which compiles each shape once."""

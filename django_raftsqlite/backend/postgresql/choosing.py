@@ -24,6 +24,7 @@ from ...core.common.properties import cached_property
 from ...core.exceptions import Error
 from ...core.sqlite.text import quoted
 from ..gateway import Gateway, SQLiteConnection
+from ..prepared.shapes import Unlisted
 from .expressions.rewriting import walk
 from .probing import Trial
 from .shortcuts import Shortcut
@@ -51,7 +52,7 @@ class Choosing(SQLCompiler):
 
     _allowed: tuple[Shortcut, ...] = ()
     _taken: set[Shortcut]
-    has_joins = False
+    has_joins = is_recording = False
 
     def execute_sql(self, *args: Any, **kwargs: Any) -> Any:
         token = _chosen.set({})
@@ -83,6 +84,8 @@ class Choosing(SQLCompiler):
         sql, taken = self._written(write, _ALL)
         if not taken or self._needs_no_trial(taken):
             return sql
+        if self.is_recording:
+            raise Unlisted  # the choice depends on the data and the values
         if (key := repr(sql)) not in chosen:
             try:
                 with Gateway.behind(self.connection).reading() as reader:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from django.core.exceptions import EmptyResultSet
@@ -20,6 +20,7 @@ from django.db.models.sql.where import WhereNode
 from ...core.common.properties import cached_property
 from .. import compiler as plain_compiler
 from ..cascades import FollowingChains
+from ..prepared.compilers import PreparingDelete, PreparingInsert, PreparingSelect, PreparingUpdate
 from . import distinct, marks
 from .assignment import assigned, bound
 from .authoring import Authoring
@@ -86,6 +87,17 @@ class Translating(KnowingForms, Authoring, Narrowing, plain_compiler.WithinLimit
             sql, params = as_sql(*arguments)
             return sql, bound(params)
 
+    def converting(self, convert: Callable[..., Any], *arguments: Any) -> Any:
+        """Call a function that converts values."""
+        with self.connection.wrap_database_errors:
+            return convert(*arguments)
+
+    def finished(self, sql: str, values: Sequence[Any]) -> Sql:
+        """Return a template's statement, and say that it is ours."""
+        statement = sql, self.converting(bound, values)
+        self.connection.own_statements.append(statement)
+        return statement
+
     def _equality(self, node: Any) -> Any:
         """Return Django's SQL for a column that equals a value, without copying the column as Django does."""
         if hasattr(node, "as_sqlite") or node.bilateral_transforms:  # a library has added that
@@ -141,7 +153,7 @@ def _has_plain_equalities(where: Any) -> bool:
     )
 
 
-class SQLCompiler(
+class SelectCompiler(
     SelectingExactly, Translating, GroupingByValue, SortingByKeys, GroupingByKeys, plain_compiler.SQLCompiler
 ):
     """The compiler of SELECT.
@@ -254,7 +266,7 @@ class _Writing(Translating):
         return self.cheapest(lambda: write(node), lambda sql: (select + sql[0], sql[1]))
 
 
-class SQLInsertCompiler(_Writing, plain_compiler.InsertingPlainRows):
+class InsertCompiler(_Writing, plain_compiler.InsertingPlainRows):
     """The compiler of INSERT."""
 
     @cached_property
@@ -291,15 +303,36 @@ def _updated(field: Any, value: Any, connection: Any) -> Any:
     return assigned(with_known_type(field, connection) if is_formula else field, value, connection)
 
 
-class SQLUpdateCompiler(Updating, _Writing, django_compiler.SQLUpdateCompiler):
+class UpdateCompiler(Updating, _Writing, django_compiler.SQLUpdateCompiler):
     """The compiler of UPDATE."""
 
+    assign = staticmethod(_updated)
+
     def as_sql(self) -> Any:  # type: ignore[override]
-        return self.authored(self._bound, self.assigning_sql, super().as_sql, _updated)
+        return self.authored(self._bound, self.assigning_sql, super().as_sql)
 
 
-class SQLDeleteCompiler(FollowingChains, _Writing, django_compiler.SQLDeleteCompiler):
+class DeleteCompiler(FollowingChains, _Writing, django_compiler.SQLDeleteCompiler):
     """The compiler of DELETE."""
 
     def as_sql(self) -> Any:  # type: ignore[override]
         return self.authored(self._bound, super().as_sql)
+
+
+# Django finds the compilers by these names.
+
+
+class SQLCompiler(PreparingSelect, SelectCompiler):
+    """The compiler of SELECT, which compiles each shape once."""
+
+
+class SQLInsertCompiler(PreparingInsert, InsertCompiler):
+    """The compiler of INSERT, which compiles each shape once."""
+
+
+class SQLUpdateCompiler(PreparingUpdate, UpdateCompiler):
+    """The compiler of UPDATE, which compiles each shape once."""
+
+
+class SQLDeleteCompiler(PreparingDelete, DeleteCompiler):
+    """The compiler of DELETE, which compiles each shape once."""

@@ -193,11 +193,12 @@ class Updating:
     """The part of the compiler of UPDATE that checks the new values, and computes them from the old rows."""
 
     query: Any
+    assign: Callable[[Any, Any, Any], Any]
 
-    def assigning_sql(self, as_sql: Callable[[], Any], assign: Callable[[Any, Any, Any], Any]) -> Any:
+    def assigning_sql(self, as_sql: Callable[[], Any]) -> Any:
         """Return the result of ``as_sql``, in which each new value has passed ``assign``."""
         values = self.query.values
-        self.query.values = [(Assigning(field, assign), model, value) for field, model, value in values]
+        self.query.values = [(Assigning(field, self.assign), model, value) for field, model, value in values]
         try:
             sql, params = as_sql()
             return _reading_old_rows(sql), params

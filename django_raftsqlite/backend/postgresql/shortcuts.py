@@ -32,6 +32,7 @@ class Shortcut(Enum):
 
 
 _off: ContextVar[tuple[Shortcut, ...]] = ContextVar("shortcuts that are off", default=())
+shortcuts_that_are_off = _off.get
 
 
 @contextmanager

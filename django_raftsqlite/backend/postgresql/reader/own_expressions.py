@@ -15,6 +15,7 @@ from django.db import DatabaseError, NotSupportedError, ProgrammingError, models
 from django.db.models.base import ModelBase
 from django.db.models.expressions import Col
 
+from ....core.common.store import Store
 from ...migrating.skipping import is_migrating
 from ...own_sql import is_marked
 from ..expressions import types
@@ -36,7 +37,7 @@ from .selects import read_select
 from .sources import Cte
 from .stand_ins import Recorder
 from .tables import Catalog, Table, key_of, models_by_table, with_known_type
-from .texts import Parsed, Store, parse_with, tuples_among, values_of
+from .texts import Parsed, parse_with, tuples_among, values_of
 
 _ONE_VALUE: Final = frozenset(("targetList", "limitOption", "op"))
 _parsed: Final[Store[Parsed | str]] = Store(300_000)

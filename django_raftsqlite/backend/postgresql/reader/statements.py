@@ -12,6 +12,7 @@ from django.db import NotSupportedError, ProgrammingError
 from django.db.models.sql import UpdateQuery
 from django.db.models.sql.datastructures import BaseTable
 
+from ....core.common.store import Store
 from ....core.sqlite.text import first_word, located_tokens
 from ...migrating import skipping
 from ..expressions.memo import with_memo
@@ -30,7 +31,7 @@ from .results import Described
 from .scopes import Column, Reading, Scope
 from .selects import read_select
 from .tables import Catalog, Define, Definition, current_definition, installed, local_definition
-from .texts import Parsed, Store, parse_with, text_of, tuples_among, values_of
+from .texts import Parsed, parse_with, text_of, tuples_among, values_of
 from .values import Unfit, as_sqlites
 from .writes import Statement, read_delete, read_insert, read_update
 

@@ -1,42 +1,17 @@
-"""Parses a text with its parameters, and keeps what is found out about texts."""
+"""Parses a text with its parameters."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from decimal import Decimal
 from types import NoneType
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from ....core.sqlite.sql.selects import with_locking_clauses
 from ....core.sqlite.text import comments
 from .errors import OnlyForSqlite, invalid
 from .parser import Tree, Unparsable, nodes_of, numbered, parse
-
-_T = TypeVar("_T")
-
-
-class Store(Generic[_T]):
-    """Values by key, for texts of at most so many characters in all. When it is full, it begins anew.
-
-    Any thread may use it without a lock. A race only repeats some work, or miscounts a little.
-    """
-
-    def __init__(self, most_characters: int) -> None:
-        self._most = most_characters
-        self._characters = 0
-        self._values: dict[Hashable, _T] = {}
-        self.get: Callable[[Hashable], _T | None] = self._values.get
-
-    def put(self, key: Hashable, value: _T, characters: int) -> None:
-        size = characters + 200  # so that short texts count for their overhead too
-        if size > self._most:
-            return
-        if self._characters + size > self._most:
-            self._values.clear()
-            self._characters = 0
-        self._characters += size
-        self._values[key] = value
 
 
 class Parsed(NamedTuple):

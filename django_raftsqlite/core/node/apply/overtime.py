@@ -21,8 +21,8 @@ _ENDLESS = re.compile(r"\b(?:SELECT|REGEXP|UPDATE\b.*\bFROM)\b", re.IGNORECASE |
 class Running:
     """A statement that is running on the speculative connection.
 
-    ``meant`` is true if the transaction has already changed the schema. Slow statements are then expected, as in a
-    table rebuild, so no time limit applies. ``stopped`` is the reason why the statement was interrupted, or None. The
+    ``meant`` is true if the transaction has changed the schema or checked the data. Slow statements are then
+    expected, so no time limit applies. ``stopped`` is the reason why the statement was interrupted, or None. The
     applier interrupts without setting a reason, and the statement is then run again.
     """
 

@@ -125,7 +125,7 @@ class WriterArbiter:
         results: list[Ran] = []
         with self._mutex, _Working(self, write_lock) as work:
             for command in commands:
-                running = self._running = Running(statement_of(command).sql, meant=self._speculative.changed_schema)
+                running = self._running = Running(statement_of(command).sql, meant=self._speculative.does_upkeep)
                 try:
                     result = self._speculative.execute(command)
                     if running.stopped is not None:  # the interrupt came during the statement's last step

@@ -22,11 +22,12 @@ from ..file.page_cache import WriterCache
 from ..replay.digest import MAX_MEMORY_BYTES, Recorder
 from ..replay.execution import run
 from ..replay.table_digest import ReachedTables
+from ..sql.classify import is_reading_pragma
 from ..sql.judgement import Judge, Judgement
 from ..sql.pragmas import StatePragmas
 from ..sql.table_keys import TableKeys, read_table_keys
 from ..tables import read_place
-from ..text import DDL, DEFINING, DML, QUERIES, traits
+from ..text import DDL, DEFINING, DML, traits
 from .commands import Command, HashRows, RecordRows, Replay, statement_of
 from .locking import Locking, replay, with_new_ids
 
@@ -68,6 +69,7 @@ class SpeculativeConnection:
         self._reached: ReachedTables | None = None
         self._records = self._disturbed = False
         self.changed_schema = False  # since begin()
+        self.does_upkeep = False  # whether it has changed the schema or checked the data, which may take long
         self._on_top = self._takes_locks = False
         self._definitions = 0
         self._locking: Locking | None = None
@@ -145,6 +147,7 @@ class SpeculativeConnection:
         """End the current transaction without committing, and leave its changes visible to later ones."""
         self._locking = None
         self._record_no_more()
+        self.does_upkeep = self.changed_schema
         if self._on_top:
             self._connection.execute(f"RELEASE {_ON_TOP}")
             self._on_top = False
@@ -203,7 +206,7 @@ class SpeculativeConnection:
             raise converted from error
         finally:
             self._recorder.check_size()
-            if self.changed_schema and verb not in QUERIES:
+            if self.changed_schema and (verb in DDL or verb == "ROLLBACK"):
                 self._forget_schema()
 
     def _forget_schema(self) -> None:
@@ -219,7 +222,8 @@ class SpeculativeConnection:
         if verb in DML and self._takes_locks:
             self._cache.grow_if_spilled()
         if verb in DDL:
-            self.changed_schema = True
+            self.does_upkeep = True
+            self.changed_schema |= not is_reading_pragma(sql)
             self._record_no_more()
         elif verb == "ROLLBACK":  # TO a savepoint
             self._disturbed = True
@@ -279,6 +283,7 @@ class SpeculativeConnection:
         except (apsw.Error, OSError) as error:
             raise_if_interruption(error)
         self._pragmas.transaction_ended()
+        self.does_upkeep = False
         if self.changed_schema:
             # ROLLBACK undoes ANALYZE in the file, not in this connection's memory.
             with suppress(apsw.Error):

@@ -248,6 +248,15 @@ _PRAGMA_KINDS: Final = {
 }
 
 
+@cached_if_short(64)
+def is_reading_pragma(sql: str) -> bool:
+    """Return whether a statement is a PRAGMA that changes nothing, such as `foreign_key_check`."""
+    if traits(sql).verb != "PRAGMA":
+        return False
+    _, name, value = _pragma_parts([each for each in tokens(sql) if each.text != ";"])
+    return name is not None and pragmas.rule(name, value) is Rule.READ
+
+
 def _single_statement(sql: str) -> list[Token]:
     """Return the tokens of a statement without its semicolons. Raises ProgrammingError if another one follows."""
     words = list(tokens(sql))

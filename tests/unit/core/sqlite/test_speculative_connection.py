@@ -5,12 +5,14 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterator
+from contextlib import closing
 
 import apsw
 import pytest
 
 from django_raftsqlite.core.sqlite.dry_run.speculative import SpeculativeConnection
 from django_raftsqlite.core.sqlite.errors import NodeFault, StatementError
+from django_raftsqlite.core.sqlite.sql import judgement
 from tests.support.deadlines import scaled
 
 from .replay import REGISTRARS, Replica, statement
@@ -273,3 +275,23 @@ def test_closing_twice_is_harmless(replica: Replica) -> None:
     speculative.close()
     speculative.interrupt()
     replica.done("INSERT INTO t(a) VALUES (2)")
+
+
+@pytest.mark.parametrize(("between", "judged"), [("PRAGMA foreign_key_check", 1), ("CREATE INDEX i ON t(b)", 3)])
+def test_only_a_change_of_the_schema_makes_it_judge_a_statement_again(
+    replica: Replica, monkeypatch: pytest.MonkeyPatch, between: str, judged: int
+) -> None:
+    texts = []
+    judge = judgement.judgement_of
+    monkeypatch.setattr(
+        judgement, "judgement_of", lambda on, sql, **more: texts.append(sql) or judge(on, sql, **more)
+    )
+    write = "UPDATE t SET b = 1"
+    with closing(SpeculativeConnection(replica.path, REGISTRARS, durable=False)) as speculative:
+        for statements in ([write, between, write, "SAVEPOINT s", write], [write]):
+            speculative.begin({})
+            for sql in statements:
+                speculative.execute(statement(sql))
+            assert speculative.does_upkeep == (between in statements)
+            speculative.rollback()
+    assert texts.count(write) == judged

@@ -1,0 +1,244 @@
+"""The parts of the compilers that use a template in the place of a full compilation, while their query runs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from itertools import chain
+from typing import Any
+
+from django.core.exceptions import EmptyResultSet, FullResultSet
+from django.db.models.sql import DeleteQuery, InsertQuery, Query, UpdateQuery
+from django.db.models.sql.constants import GET_ITERATOR_CHUNK_SIZE, MULTI
+
+from ..postgresql.assignment import Assigning
+from ..postgresql.shortcuts import shortcuts_that_are_off
+from ..postgresql.translations import Sql
+from . import checking
+from .patches import django_is_patched
+from .recording import Recording, refuse_own_placeholders, with_known_constants
+from .shapes import Shape, Slot, Unlisted
+from .templates import Result, Template, entries, row_converter
+
+
+class Preparing:
+    """The part that all compilers share. It comes first among their bases.
+
+    Only the SQL that the compiler itself runs comes from a template. Others who ask for SQL may also read the joins
+    that a full compilation adds to the query.
+
+    A setup's compiler has ``converting``, which calls a function under the setup's rules for values, and ``finished``,
+    which makes a statement of a template's SQL and those values.
+    """
+
+    query: Any
+    connection: Any
+    converting: Callable[..., Any]
+    finished: Callable[[str, Sequence[Any]], Sql]
+
+    listed_query: type = Query
+    is_recording = False
+    _is_running = False
+    _result: Result | None = None
+
+    def execute_sql(self, *args: Any, **kwargs: Any) -> Any:
+        return self._running(super().execute_sql, *args, **kwargs)  # type: ignore[misc]
+
+    def _running(self, execute: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        try:
+            self._is_running = type(self).__module__.startswith("django_raftsqlite.")  # and is no library's subclass
+            return execute(*args, **kwargs)
+        finally:
+            self._is_running = False
+
+    def _prepared(self, write: Callable[[], Sql]) -> Sql:
+        """Return the statement that ``write`` would compile in full."""
+        self._result = None
+        if not self._is_running or type(self.query) is not self.listed_query or django_is_patched():
+            return write()
+        connection = self.connection
+        operations = type(connection.ops), len(vars(connection.ops))
+        shape = Shape(self, type(self), connection.alias, connection.collation, operations, shortcuts_that_are_off())
+        try:
+            self.converting(self._fill, shape)
+        except (Unlisted, EmptyResultSet, FullResultSet):
+            return write()
+        limits = self._limits()
+        if (template := self._template_of(shape, write, limits)) is None:
+            return write()
+        sql = f"{template.sql} {limits}{template.ending}" if limits else template.sql
+        statement = self.finished(sql, list(map(shape.values.__getitem__, template.places)))
+        if checking.IS_ON:
+            checking.compare(self, statement, template.result, write)
+        self._result = template.result
+        return statement
+
+    def _template_of(self, shape: Shape, write: Callable[[], Sql], limits: str) -> Template | None:
+        key = tuple(shape.key)
+        entry = entries.get(key)
+        if entry is None or not entry.models.are_unchanged():
+            entry = Recording(self, shape).entry(partial(self._with_slots, shape, write), limits)
+            entries.put(key, entry, 10 * len(key) + len(entry.template.sql if entry.template else ""))
+        return entry.template
+
+    def _fill(self, shape: Shape) -> None:
+        """Add the query's parts to a shape. Raise Unlisted."""
+        raise NotImplementedError
+
+    def _with_slots(self, _shape: Shape, write: Callable[[], Sql]) -> Sql:
+        """Compile the query with a slot for each value that is stored."""
+        return write()
+
+    def _limits(self) -> str:
+        return ""
+
+
+class PreparingSelect(Preparing):
+    """The part of the compiler of SELECT."""
+
+    def as_sql(self, with_limits: bool = True, with_col_aliases: bool = False) -> Any:
+        write = partial(super().as_sql, with_limits, with_col_aliases)  # type: ignore[misc]
+        if with_col_aliases or not with_limits:
+            return write()
+        statement = self._prepared(write)
+        if self._result is not None:
+            self.select, self.klass_info, self.annotation_col_map, self.col_count, self.has_extra_select, _ = (
+                self._result
+            )
+        return statement
+
+    def _fill(self, shape: Shape) -> None:
+        shape.add_result(self.query)
+        shape.add_rows(self.query)
+
+    def _limits(self) -> str:
+        query = self.query
+        return str(self.connection.ops.limit_offset_sql(query.low_mark, query.high_mark)) if query.is_sliced else ""
+
+    def results_iter(
+        self,
+        results: Any = None,
+        tuple_expected: bool = False,
+        chunked_fetch: bool = False,
+        chunk_size: int = GET_ITERATOR_CHUNK_SIZE,
+    ) -> Iterator[Any]:
+        if results is None:
+            results = self.execute_sql(MULTI, chunked_fetch=chunked_fetch, chunk_size=chunk_size)
+        if self._result is None or (converters := self._result.converters) is None:
+            return super().results_iter(results, tuple_expected)  # type: ignore[misc,no-any-return]
+        rows: Iterator[Any] = chain.from_iterable(results)
+        if converters:
+            rows = map(row_converter(converters, self.connection), rows)
+        return map(tuple, rows) if tuple_expected else rows
+
+
+class PreparingDelete(Preparing):
+    """The part of the compiler of DELETE."""
+
+    listed_query: type = DeleteQuery
+
+    def as_sql(self) -> Any:
+        return self._prepared(super().as_sql)  # type: ignore[misc]
+
+    def _fill(self, shape: Shape) -> None:
+        if len(self.query.alias_map) > 1 or self.query.annotations:  # Django would write a subquery
+            raise Unlisted
+        shape.add_rows(self.query)
+
+
+class PreparingUpdate(Preparing):
+    """The part of the compiler of UPDATE. The setup's ``assign`` checks a value on its way into a column."""
+
+    listed_query: type = UpdateQuery
+    assign: Callable[[Any, Any, Any], Any]
+    _stored_places: dict[int, int]
+    """The place in the shape of each new value that is no expression and not NULL, by its place in the query."""
+
+    def execute_returning_sql(self, *args: Any, **kwargs: Any) -> Any:
+        """Run an UPDATE with RETURNING. Django has this method since 6.0."""
+        return self._running(super().execute_returning_sql, *args, **kwargs)  # type: ignore[misc]
+
+    def as_sql(self) -> Any:
+        return self._prepared(super().as_sql)  # type: ignore[misc]
+
+    def _fill(self, shape: Shape) -> None:
+        query = self.query
+        if len(query.alias_map) > 1 or query.annotations or query.related_updates or not query.values:
+            raise Unlisted
+        shape.add_rows(query)
+        shape.add_fields([field for field, _, _ in query.values])
+        shape.add_fields(getattr(self, "returning_fields", None) or ())
+        self._stored_places = {}
+        for place, (field, _, value) in enumerate(query.values):
+            if hasattr(value, "resolve_expression"):
+                shape.add_assigned_sum(field, value)
+            elif hasattr(value, "prepare_database_save"):
+                raise Unlisted
+            else:
+                stored = Assigning(field, self.assign).get_db_prep_save(value, self.connection)
+                if stored is not None:
+                    self._stored_places[place] = len(shape.values)
+                shape.key.append(stored is None)
+                shape.add_stored(stored)
+
+    def _with_slots(self, shape: Shape, write: Callable[[], Sql]) -> Sql:
+        def with_slots(place: int, value: Any) -> Any:
+            if place in self._stored_places:
+                return Slot(self._stored_places[place])
+            return with_known_constants(value, shape) if hasattr(value, "resolve_expression") else value
+
+        given = self.query.values
+        refuse_own_placeholders([field for field, _, _ in given])
+        try:
+            self.query.values = [(*each[:2], with_slots(place, each[2])) for place, each in enumerate(given)]
+            return write()
+        finally:
+            self.query.values = given
+
+
+class PreparingInsert(Preparing):
+    """The part of the compiler of INSERT, for one row. Several rows share the work of writing their SQL anyway.
+
+    A field's ``pre_save()`` may count or store something, and so must run only once. ``_saved`` has its results.
+    """
+
+    listed_query: type = InsertQuery
+    returning_fields: Any
+    _saved: dict[int, Any] | None = None
+
+    def as_sql(self) -> Any:
+        query = self.query
+        write = super().as_sql  # type: ignore[misc]
+        if len(query.objs) != 1 or query.on_conflict or not query.fields:
+            return write()
+        try:
+            return [self._prepared(lambda: write()[0])]
+        finally:
+            self._saved = None
+
+    def _fill(self, shape: Shape) -> None:
+        fields = self.query.fields
+        pre_save = partial(super().pre_save_val, obj=self.query.objs[0])  # type: ignore[misc]
+        self._saved = dict(zip(map(id, fields), map(pre_save, fields), strict=True))
+        for value in self._saved.values():
+            if hasattr(value, "resolve_expression"):
+                raise Unlisted
+        shape.add_fields(fields)
+        shape.add_fields(self.returning_fields or ())
+        for stored in map(super().prepare_value, fields, self._saved.values()):  # type: ignore[misc]
+            shape.add_stored(stored)
+
+    def _with_slots(self, _shape: Shape, write: Callable[[], Sql]) -> Sql:
+        refuse_own_placeholders(self.query.fields)
+        saved = self._saved
+        try:
+            self._saved = {id(field): Slot(place) for place, field in enumerate(self.query.fields)}
+            return write()
+        finally:
+            self._saved = saved
+
+    def pre_save_val(self, field: Any, obj: Any) -> Any:
+        return super().pre_save_val(field, obj) if self._saved is None else self._saved[id(field)]  # type: ignore[misc]
+
+    def prepare_value(self, field: Any, value: Any) -> Any:
+        return value if type(value) is Slot else super().prepare_value(field, value)  # type: ignore[misc]

@@ -1,0 +1,76 @@
+"""Notices that a library has changed one of the classes with which Django writes the SQL of listed queries.
+
+Such a library may write other SQL each time, or read the joins that only a full compilation adds to a query, as
+django-cachalot does. It may patch at any time, so each query compares the classes' attributes with those last seen.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import chain
+from types import FunctionType
+from typing import Any, Final
+
+from django.db import models
+from django.db.backends.sqlite3.operations import DatabaseOperations
+from django.db.models.expressions import Col, CombinedExpression, Ref, Star
+from django.db.models.functions import Coalesce
+from django.db.models.sql import compiler
+from django.db.models.sql.datastructures import BaseTable, Join
+from django.db.models.sql.query import Query
+from django.db.models.sql.where import WhereNode
+
+from ...core.common.authorship import is_djangos, is_djangos_module
+from .shapes import LOOKUPS
+
+_USED: Final[tuple[type, ...]] = (
+    *(compiler.SQLInsertCompiler, compiler.SQLUpdateCompiler, compiler.SQLDeleteCompiler, DatabaseOperations),
+    *(Query, BaseTable, Join, WhereNode, *LOOKUPS),
+    *(Col, Ref, Star, CombinedExpression, Coalesce, models.Count, models.OrderBy, models.Value),
+)
+
+
+def is_stock(definition: Any) -> bool:
+    """Return whether Django or this package has written a function. A wrapper may have copied another's name."""
+    module = definition.__globals__.get("__name__", "") if type(definition) is FunctionType else ""
+    return is_djangos_module(module) or module.startswith("django_raftsqlite.")
+
+
+def _is_patch(attribute: Any) -> bool:
+    """Return whether an attribute of a class is a library's function or wrapper, or a mock."""
+    if type(attribute) is FunctionType:
+        return not is_stock(attribute)
+    return callable(attribute) and not (is_djangos(attribute) and type(attribute).__module__ in _WRAPPERS)
+
+
+_WRAPPERS: Final = frozenset(("builtins", "functools"))
+"""The modules of the other callables that Django's classes have: classes, static methods and cached functions."""
+
+
+class Watch:
+    """The attributes of some classes and of their bases, as last seen. Any thread may use it without a lock."""
+
+    def __init__(self, classes: Iterable[type]) -> None:
+        bases = {base for each in classes for base in each.__mro__[:-1]}
+        self._attributes = [vars(each).values() for each in bases]
+        self._seen: tuple[list[Any], bool] = [], False
+
+    def is_patched(self) -> bool:
+        """Return whether one of the classes now has a patch."""
+        attributes = list(chain.from_iterable(self._attributes))
+        seen, is_patched = self._seen
+        if attributes != seen:
+            is_patched = any(map(_is_patch, attributes))
+            self._seen = attributes, is_patched
+        return is_patched
+
+
+django_is_patched: Final = Watch(_USED).is_patched
+
+
+def has_stock_operations(connection: Any) -> bool:
+    """Return whether a connection's operations have no method of a project's, in their class or in the object."""
+    operations = connection.ops
+    names = vars(operations).keys()
+    is_ours = type(operations).__module__.startswith("django_raftsqlite.")
+    return is_ours and not any(type(getattr(type(operations), name, None)) is FunctionType for name in names)

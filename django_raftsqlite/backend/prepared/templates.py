@@ -1,0 +1,110 @@
+"""What is kept of a compiled query, and the store that keeps it. A template holds none of a query's values."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from copy import copy
+from operator import attrgetter
+from typing import Any, Final, NamedTuple
+
+from django.core.signals import setting_changed
+
+from ...core.common.store import Store
+
+MOST_CHARACTERS: Final = 4_000_000
+"""The limit of the store. That is about 4,000 shapes of a model with 20 columns, and 40 MB of memory."""
+
+_facts_of_model: Final = attrgetter("db_table", "concrete_fields", "pk", "ordering")
+_facts_of_field: Final = attrgetter("column", "null")
+
+
+class Models:
+    """What a query's SQL has taken from its models. Some libraries and tests change a model while the site runs."""
+
+    __slots__ = ("_fields", "_of_fields", "_of_models", "_options")
+
+    def __init__(self, models: Iterable[Any]) -> None:
+        self._options = [model._meta for model in models]
+        self._fields = [field for each in self._options for field in each.concrete_fields]
+        self._of_models = [(*facts, copy(order)) for *facts, order in map(_facts_of_model, self._options)]
+        self._of_fields = list(map(_facts_of_field, self._fields))
+
+    def are_unchanged(self) -> bool:
+        has_same_tables = list(map(_facts_of_model, self._options)) == self._of_models
+        return has_same_tables and list(map(_facts_of_field, self._fields)) == self._of_fields
+
+
+class Converter(NamedTuple):
+    """One converter of the column at a ``place`` of a row. It is a ``function``, or else the method ``name``.
+
+    A method's ``owner`` is a field, or None for the operations, of which each thread's connection has its own.
+    """
+
+    place: int
+    column: Any
+    function: Callable[..., Any] | None
+    owner: Any = None
+    name: str = ""
+
+
+def row_converter(converters: Sequence[Converter], connection: Any) -> Callable[[Sequence[Any]], list[Any]]:
+    """Return the function that gives a row its Python values."""
+    steps = [
+        (place, column, function or getattr(owner or connection.ops, name))
+        for place, column, function, owner, name in converters
+    ]
+
+    def convert(stored: Sequence[Any]) -> list[Any]:
+        row = list(stored)
+        for place, column, converter in steps:
+            row[place] = converter(row[place], column, connection)
+        return row
+
+    return convert
+
+
+class Result(NamedTuple):
+    """What Django reads from the compiler of a SELECT after it has run, under Django's names.
+
+    ``converters`` is None if a field chooses its own, which may differ each time.
+    """
+
+    select: list[Any]
+    klass_info: dict[str, Any] | None
+    annotation_col_map: dict[str, int]
+    col_count: int
+    has_extra_select: bool
+    converters: Sequence[Converter] | None
+
+
+class Template(NamedTuple):
+    """The SQL of a shape. A SELECT's LIMIT and OFFSET go between ``sql`` and ``ending``.
+
+    ``places`` has each parameter's place among the values of a query.
+    """
+
+    sql: str
+    ending: str
+    places: Sequence[int]
+    result: Result | None
+
+
+class Entry(NamedTuple):
+    """What is known of a shape while its ``models`` are unchanged. Without a ``template``, it is compiled in full.
+
+    The ``fields`` are kept because the key has their ids.
+    """
+
+    template: Template | None
+    models: Models
+    fields: Sequence[Any]
+
+
+entries: Final[Store[Entry]] = Store(MOST_CHARACTERS)
+
+
+def _forget_entries(**_: Any) -> None:
+    entries.clear()
+
+
+setting_changed.connect(_forget_entries)
