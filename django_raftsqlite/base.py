@@ -207,8 +207,12 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
             self._is_ensuring = False
         if not self._only_connects:
             self._notice_fork()
-            with self.wrap_database_errors:
-                self.connection.await_readable()
+            self._await_readable()
+
+    def _await_readable(self) -> None:
+        with self.wrap_database_errors:
+            self.connection.await_readable()
+        check_read(self, "SELECT 1")
 
     def close_if_health_check_failed(self) -> None:
         if self.health_check_enabled:
@@ -433,8 +437,8 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
             return False
         try:
             if not self._only_connects:
-                self.connection.await_readable()
-        except dbapi.Error:
+                self._await_readable()
+        except Error:
             return False
         return True
 

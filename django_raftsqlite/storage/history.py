@@ -17,12 +17,12 @@ from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import SuspiciousFileOperation
 from django.core.files.storage import storages
-from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections, models, router
+from django.db import DEFAULT_DB_ALIAS, DatabaseError, models, router
 from django.db.backends.utils import strip_quotes
 from django.utils.module_loading import import_string
 
 from ..backend.configuration.following import followed_by
-from ..backend.gateway import OwnTable, SQLiteConnection
+from ..backend.gateway import OwnTable, SQLiteConnection, folded, quoted
 from ..backend.gateway.batches import Asked
 from .backend import GroupStorage
 from .store import _DELETE, _UNDELETE, Entry, Store, clean_name
@@ -35,6 +35,10 @@ GAPS = OwnTable(
     "CREATE TABLE IF NOT EXISTS raftsqlite_files_gaps(file INTEGER NOT NULL, since REAL, until REAL) STRICT",
 )
 _DELETED = "SELECT id, name, size, sha256, modified, changed FROM raftsqlite_files WHERE state = 'deleted'"
+_STORED_COLUMNS = (
+    "SELECT tables.name, columns.name FROM sqlite_schema AS tables, pragma_table_xinfo(tables.name) AS columns "
+    "WHERE tables.type = 'table' AND tables.rootpage > 0"
+)
 
 
 class Version(NamedTuple):
@@ -161,22 +165,37 @@ def names_in_rows(database: str, using: str) -> Iterator[str]:
 
 
 def reused_names(storage: GroupStorage, rows: SQLiteConnection, written: float) -> list[str]:
-    """Return the names in a copy of the site's database that may belong to other files now.
+    """Return the names in a copy of the site's database that may belong to other files now, or are free for those.
 
     ``rows`` reads the copy, which is not newer than the Unix time ``written``. Raises the exceptions of django.db.
     """
     storage.store.database.catch_up()
-    freed = {row[1] for row in storage.store._rows(_DELETED)}
-    later = {entry.name for entry in storage.store.below("") if entry.name in freed or entry.modified > written}
+    doubtful = {row[1] for row in storage.store._rows(_DELETED)}
+    doubtful |= {entry.name for entry in storage.store.below("") if entry.modified > written}
     named: set[str] = set()
-    using = site_of(storage.database)
-    quote = connections[using].ops.quote_name
-    for model, column in _columns(storage.database, using) if later else ():
-        table, name = (strip_quotes(each) for each in (model._meta.db_table, str(column.column)))
-        if rows.execute("SELECT 1 FROM pragma_table_xinfo(?) WHERE name = ? COLLATE NOCASE", (table, name)).get:
-            found = rows.execute(f"SELECT {quote(name)} FROM {quote(table)}")
-            named |= later.intersection(_clean(each for (each,) in found))
+    for table, column in _columns_in_copy(storage.database, rows) if doubtful else ():
+        found = rows.execute(f"SELECT {quoted(column)} FROM {quoted(table)} WHERE typeof({quoted(column)}) = 'text'")
+        named |= doubtful.intersection(_clean(each for (each,) in found))
     return sorted(named)
+
+
+def _columns_in_copy(database: str, rows: SQLiteConnection) -> set[tuple[str, str]]:
+    """Return the tables and columns in which a copy may name the files in ``database``.
+
+    If the copy lacks a field's column, that may have had another name then: any that no model has today.
+    """
+    stored: Any = rows.execute(_STORED_COLUMNS).fetchall()
+    present = {(folded(table), folded(column)) for table, column in stored}
+    wanted = {_place_of(model, column) for model, column in _columns(database, site_of(database))}
+    if wanted <= present:
+        return wanted
+    models_of_today = apps.get_models(include_auto_created=True)
+    known = {_place_of(model, each) for model in models_of_today for each in model._meta.local_concrete_fields}
+    return present - (known - wanted)
+
+
+def _place_of(model: type[models.Model], column: Any) -> tuple[str, str]:
+    return folded(strip_quotes(model._meta.db_table)), folded(strip_quotes(column.column))
 
 
 def _columns(database: str, using: str) -> Iterator[tuple[type[models.Model], models.FileField]]:

@@ -2,6 +2,8 @@
 
 import os
 import shutil
+import sqlite3
+from contextlib import closing
 
 import pytest
 
@@ -28,7 +30,7 @@ def test_the_sites_own_backup_gets_its_uploads_back(site):
 
 
 def test_a_file_of_unknown_age_is_loaded_only_with_a_choice_of_uploads(site):
-    assert "may belong to other uploads in files now: 'a.jpg'" in site.raft("load copy.sqlite3 --yes", status=1)
+    assert "or may be others now: 'a.jpg'" in site.raft("load copy.sqlite3 --yes", status=1)
     assert site("photos()") == {"Bert": "of Bert"}
     assert "left as they are" in site.raft("load copy.sqlite3 --yes --keep-files")
     assert site("photos()") == {"Anna": "of Bert"}
@@ -42,10 +44,28 @@ def test_an_upload_after_the_files_last_change_is_doubted_also_when_the_earlier_
     assert "'a.jpg'" in site.raft("load copy.sqlite3 --yes", status=1)
 
 
-def test_a_file_whose_names_were_not_reused_is_loaded_without_a_question(site):
+def test_a_deleted_upload_is_doubted_too_since_the_next_one_would_get_its_name(site):
     site("cancel('Bert')", "order('Cy', 'c.jpg')")
+    site.raft("backup later.sqlite3")
+    assert "'a.jpg'" in site.raft("load copy.sqlite3 --yes", status=1)
+    shutil.copy2(site.folder / "later.sqlite3", site.folder / "copy.sqlite3")
     assert "left as they are" in site.raft("load copy.sqlite3 --yes")
-    assert site("photos()") == {"Anna": None}
+    assert site("photos()") == {"Cy": "of Cy"}
+
+
+def test_a_name_is_doubted_also_in_a_table_that_has_been_renamed_since(site):
+    with closing(sqlite3.connect(site.folder / "copy.sqlite3")) as copy:
+        ((table,),) = copy.execute("SELECT name FROM sqlite_schema WHERE type = 'table' AND sql LIKE '%photo%'")
+        copy.execute(f"ALTER TABLE {table} RENAME TO formerly")
+    assert "'a.jpg'" in site.raft("load copy.sqlite3 --yes", status=1)
+
+
+def test_a_directory_is_loaded_without_its_uploads_if_the_present_ones_are_kept(site):
+    (site.folder / "both").mkdir()
+    shutil.copy2(site.folder / "saved.sqlite3", site.folder / "both/default.sqlite3")
+    shutil.copy2(site.folder / "saved.sqlite3", site.folder / "both/files.sqlite3")
+    assert "files.sqlite3 is left out" in site.raft("load both --yes --keep-files")
+    assert site("photos()") == {"Anna": "of Bert"}
 
 
 def test_the_http_api_loads_no_file_with_a_reused_name(site):

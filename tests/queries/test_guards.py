@@ -67,6 +67,7 @@ def ids(rows: Any) -> list[int]:
         (Q(number__gt=100), Exists(Genre.objects.filter(id=OuterRef("genre"), has_numbers=True))),
         (Q(number__gt=100) | Q(rating=9), Q(genre__has_numbers=True), Q(points=45)),
         (Q(rating__gte=4, votes__gt=0) | Q(id=9),),
+        (Q(rating__gte=4, genre=2) | Q(id=1), Q(votes__gt=0)),
         (Q(rating__gte=4) | Q(votes=0), ~Q(id=2) | Q(points=0)),
         (Q(inverse__lt=9), Q(code__regex="^[0-9]+$"), Q(excess__gt=0)),
     ],
@@ -78,6 +79,18 @@ def test_a_guard_protects_a_condition_in_any_order(films: Any, conditions: Any) 
         assert ids(films.filter(id__in=rows.filter(*order))) == [1]
         with rolled_back():
             assert rows.filter(*order).update(points=1) == 1
+
+
+def test_a_guard_protects_a_condition_of_a_join_and_of_extra(films: Any) -> None:
+    good = models.FilteredRelation(
+        "film", condition=Q(film__votes__gt=0, film__id__lt=F("film__points") / F("film__votes"))
+    )
+    assert list(Genre.objects.annotate(good=good).order_by("id").values_list("good__id", flat=True)) == [
+        1,
+        None,
+        None,
+    ]
+    assert ids(films.extra(where=["points / votes >= 4", "votes > 0"])) == [1]
 
 
 def test_a_guard_protects_a_condition_on_groups(films: Any) -> None:

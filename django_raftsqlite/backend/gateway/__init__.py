@@ -29,7 +29,7 @@ from ...core.sqlite.replay.locks import MAX_LEASE_MS, MAX_NAME_LENGTH
 from ...core.sqlite.sql.classify import may_count
 from ...core.sqlite.sql.compiling import actions_of, program_of
 from ...core.sqlite.tables import PREFIX
-from ...core.sqlite.text import traits
+from ...core.sqlite.text import folded, quoted, traits
 from .access import NEWEST, Gateway, Position, Registry, gateway, is_standalone_beside_cluster
 from .files import DatabaseFile
 from .tables import ENTRY_TIME, OwnTable, memory_database
@@ -61,6 +61,7 @@ __all__ = [
     "actions_of",
     "adapt",
     "close_nodes",
+    "folded",
     "from_reader",
     "gateway",
     "installed_release",
@@ -69,6 +70,7 @@ __all__ = [
     "may_count",
     "memory_database",
     "program_of",
+    "quoted",
     "traits",
     "uptime",
 ]

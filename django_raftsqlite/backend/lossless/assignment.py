@@ -17,7 +17,7 @@ from ..postgresql.expressions.types import Type, type_of
 from ..postgresql.expressions.wide_decimals import as_written
 from ..postgresql.translations import Sql
 from . import decimals, json, times
-from .types import computes_decimal, has_own_column
+from .types import has_own_column
 
 _FROM_TEXT: Final = {
     # The column would make a float of a longer integer.
@@ -93,7 +93,7 @@ def converted(node: Any, compiler: Any, column: Any) -> Sql:
         is_key = json.is_key(node) and type_of(node) == target
         return json.as_json(node, compiler) if is_key else ordinary(node, compiler)
     if target == types.TEXT:
-        return (decimals.as_text if computes_decimal(node) else ordinary)(node, compiler)
+        return (decimals.text_writer(node) or ordinary)(node, compiler)
     if target.kind in {*_FROM_TEXT, *times.KINDS, "float", "boolean"}:
         return _as_scalar(json.as_scalar(node), compiler, target)
     return ordinary(node, compiler)

@@ -19,6 +19,7 @@ _SOURCES: Final = {
     **dict.fromkeys(("numeric", "boolean"), (*NUMBERS, "boolean", "text")),
     **dict.fromkeys(_TIMES, (*_TIMES, "text")),
     "integer": ("text",),
+    "text": ("numeric",),
     "duration": ("float", "numeric"),
     "uuid": ("text",),
 }

@@ -166,8 +166,14 @@ class SelectCompiler(SelectingExactly, Translating, plain_compiler.SQLCompiler):
         return None if common is None and _is_ordinary_result(node) else super()._column(node, common)
 
     def _differing_columns(self) -> dict[int, types.Type]:
-        """Leave a union's integers beside floats as they are."""
-        return {place: found for place, found in super()._differing_columns().items() if found != types.FLOAT}
+        """Leave a union's integers beside floats as they are, and a column that its first part declares a text."""
+        declared = [types.type_of_field(types.declared_field(node)) for node, _, _ in self.select]
+        differing = super()._differing_columns().items()
+        return {
+            place: found
+            for place, found in differing
+            if found != types.FLOAT and declared[place : place + 1] != [types.TEXT]
+        }
 
     def _grouped_as_number(self, node: Any, sql: Any, alias: str | None) -> Any:
         return (node, sql, alias) if _is_ordinary_result(node) else super()._grouped_as_number(node, sql, alias)

@@ -8,11 +8,14 @@ from django.db.models import functions
 from django.db.models.expressions import CombinedExpression
 
 from ..postgresql.expressions import decimals, quick_decimals, types
+from ..postgresql.expressions.long_columns import wide_columns
 from ..postgresql.expressions.rewriting import may_repeat, repeating
 from ..postgresql.expressions.sql import NO_COLLATION, Writer, argument, call, fill, ordinary
 from ..postgresql.expressions.types import type_of
 from ..postgresql.translations import Sql
 from . import json
+from .stored import is_stored
+from .types import computes_decimal
 
 _FINITE = "nullif(nullif({0}, 9e999), -9e999)"
 _IS_PLAIN = "{0} GLOB '*[0-9]' AND substr({0}, 1 + ({0} GLOB '-*')) NOT GLOB '*[^0-9.]*' AND {0} NOT GLOB '*.*.*'"
@@ -71,6 +74,22 @@ def as_text(node: Any, compiler: Any) -> Sql:
     """Return a computed decimal with all its digits. As in SQLite, its fraction ends in no zero."""
     sql = fill("CAST({0} AS TEXT)", quick_decimals.exact(node, compiler))
     return with_repeated("iif(instr({0}, '.'), rtrim(rtrim({0}, '0'), '.'), {0})", node, sql) or sql
+
+
+def stored_as_text(node: Any, compiler: Any) -> Sql:
+    """Return a stored decimal with the digits that are read. Newer versions of SQLite show a float's error."""
+    digits = "iif(CAST(SHORT AS REAL) = {0}, SHORT, pg1_text('float', {0}))" if wide_columns(node) else "SHORT"
+    real = f"iif({{0}} = CAST({{0}} AS INTEGER), CAST({{0}} AS INTEGER), {digits})"
+    template = f"iif(typeof({{0}}) = 'real', {real}, {{0}})".replace("SHORT", "printf('%%!.15g', {0})")
+    sql = ordinary(node, compiler)
+    return with_repeated(template, node, sql) or sql
+
+
+def text_writer(node: Any) -> Writer | None:
+    """Return the function that writes a decimal for use as a text, or None if the node is no decimal."""
+    if computes_decimal(node):
+        return as_text
+    return stored_as_text if is_stored(node) else None
 
 
 def as_integer(node: Any, compiler: Any) -> Sql:

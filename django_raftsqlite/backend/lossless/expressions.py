@@ -28,8 +28,8 @@ from ..postgresql.expressions.sql import (
 from ..postgresql.expressions.types import NUMBERS, type_of
 from ..postgresql.translations import Sql, Translation, is_customized, stock_bases, writes_own_sql
 from . import json, marked, schemas, stored, times
-from .decimals import as_integer, as_text
-from .types import computes_decimal, reads_time_as_number
+from .decimals import as_integer, text_writer
+from .types import computes_decimal, cuts_to_day, reads_time_as_number
 
 # ---- values
 
@@ -61,8 +61,8 @@ def _cast(node: Any, compiler: Any) -> Sql | None:
     """Keep the digits of a decimal, and the microseconds of a time."""
     (source,) = node.source_expressions
     target = type_of(node)
-    if target == types.TEXT and computes_decimal(source):
-        return argument(source, compiler, as_text)
+    if target == types.TEXT and (write := text_writer(source)):
+        return fill("CAST({0} AS TEXT)", argument(source, compiler, write))
     if target.kind == "integer" and (computes_decimal(source) or stored.is_stored(source)):
         return argument(source, compiler, as_integer)
     if target.kind in times.KINDS:
@@ -73,17 +73,20 @@ def _cast(node: Any, compiler: Any) -> Sql | None:
 
 
 def _wrapper(node: Any, compiler: Any) -> Sql | None:
+    if cuts_to_day(node):
+        return fill("date({0})", ordinary(node.expression, compiler))
     return by_django(node.expression, compiler) if reads_time_as_number(node) else None
 
 
 def _concatenation(node: Any, compiler: Any) -> Sql | None:
-    if not any(map(computes_decimal, node.source_expressions)):
+    if not any(map(text_writer, node.source_expressions)):
         return None
-    parts = [
-        Rewritten(each, as_text, models.TextField()) if computes_decimal(each) else each
-        for each in node.source_expressions
-    ]
-    return by_django(replaced(node, source_expressions=parts), compiler)
+    return by_django(replaced(node, source_expressions=list(map(_in_text, node.source_expressions))), compiler)
+
+
+def _in_text(node: Any) -> Any:
+    """Return a decimal as a text, and any other node as it is."""
+    return Rewritten(node, write, models.TextField()) if (write := text_writer(node)) else node
 
 
 # ---- lookups
@@ -107,6 +110,11 @@ def _comparison(node: Any, compiler: Any) -> Sql | None:
     return sql, [to_sqlite(checked(each)) if isinstance(each, Decimal) else each for each in params]
 
 
+def _pattern(node: Any, compiler: Any) -> Sql | None:
+    """Search the text of a decimal, as the admin does."""
+    return by_django(replaced(node, lhs=_in_text(node.lhs)), compiler) if text_writer(node.lhs) else None
+
+
 def _window(node: Any, compiler: Any) -> Sql | None:
     """Avoid SQLite's fault with a `filter` in a window."""
     return decimals.window(node, compiler) if getattr(node.source_expression, "filter", None) else None
@@ -126,6 +134,7 @@ _TABLE: Final[tuple[tuple[tuple[type, ...], Translation], ...]] = (
     ((KeyTransformExact,), json.equality),
     ((KeyTransformIExact,), json.equality_without_case),
     ((KeyTransformIn,), json.membership),
+    ((lookups.PatternLookup, lookups.IExact, lookups.Regex), _pattern),
     ((*COMPARISONS, lookups.IsNull), schemas.lookup),
     ((lookups.Exact, lookups.In), marked.comparison),
     (COMPARISONS, _comparison),

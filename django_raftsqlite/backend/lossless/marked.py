@@ -61,6 +61,8 @@ def with_marked_columns(query: Any) -> Any:
         parts = tuple(map(with_marked_columns, query.combined_queries))
         if _are_same(parts, query.combined_queries) or not any(map(is_json, _columns(query.combined_queries[0]))):
             return query
+        if not query.combinator_all and len(set(map(_count_json_columns, parts))) > 1:
+            return query  # a marked key would not equal another part's plain text
         query = query.clone()
         query.combined_queries = parts
         return query
@@ -79,15 +81,27 @@ def _columns(query: Any) -> list[Any]:
     return [*query.select, *query.annotation_select.values()]
 
 
+def _count_json_columns(query: Any) -> int:
+    columns = _columns(query.combined_queries[0] if query.combinator else query)
+    return sum(isinstance(types.declared_field(each), models.JSONField) for each in columns)
+
+
 def _are_same(first: Any, second: Any) -> bool:
     return all(one is other for one, other in zip(first, second, strict=True))
 
 
 def with_keys_compared_within(condition: Any) -> Any:
     """Return a filter on windows whose lookups of keys are columns of the inner query, which has their documents."""
-    lookups_of_keys = (each for each in condition.leaves() if is_key(getattr(each, "lhs", None)))
+    lookups_of_keys = filter(_needs_documents, condition.leaves())
     wrapped = {each: _is_true(models.ExpressionWrapper(each, models.BooleanField())) for each in lookups_of_keys}
     return condition.replace_expressions(wrapped)
+
+
+def _needs_documents(node: Any) -> bool:
+    """Return whether a node is a lookup of a key, or compares an expression with JSON that may be selected marked."""
+    if not isinstance(node, models.Lookup):
+        return False
+    return is_key(node.lhs) or (not node.rhs_is_direct_value() and any(map(is_json, (node.lhs, node.rhs))))
 
 
 def compare_keys_in_subquery(query: Any) -> None:

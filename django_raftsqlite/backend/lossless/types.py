@@ -38,8 +38,10 @@ def retyped(node: Any, found: Type) -> Type:
     """Return a node's type, given the one that it has in the PostgreSQL setup."""
     if (found.kind == "numeric" and has_own_column(types.declared_field(node))) or reads_time_as_number(node):
         return OTHER
-    if found == types.UNKNOWN and _is_word(node):
+    if (found == types.UNKNOWN and _is_word(node)) or (found.kind == "numeric" and _chooses_text(node)):
         return types.TEXT
+    if found.kind == "timestamp" and cuts_to_day(node):
+        return types.type_of_field(node.output_field)
     if type(node) in {Col, models.Value, Rewritten}:
         return BIGINT if found.kind == "integer" else found
     if writes_own_sql(node) and types.formula_of(node) is None:
@@ -54,6 +56,20 @@ def retyped(node: Any, found: Type) -> Type:
 def _is_word(node: Any) -> bool:
     """Return whether a node is a constant text and no number. PostgreSQL would give it the type beside it."""
     return isinstance(value := getattr(node, "value", None), str) and not _PLAIN_NUMBER.fullmatch(value)
+
+
+def _chooses_text(node: Any) -> bool:
+    """Return whether a choice is declared a text, and one of its branches is a constant text such as "007"."""
+    if not isinstance(node, types.CHOOSING) or types.type_of_field(types.declared_field(node)) != types.TEXT:
+        return False
+    return any(isinstance(getattr(each, "value", None), str) for each in types.branches(node))
+
+
+def cuts_to_day(node: Any) -> bool:
+    """Return whether a node declares a date plus a duration to be a date."""
+    if type(node) is not models.ExpressionWrapper or not isinstance(node.expression, CombinedExpression):
+        return False
+    return types.type_of_field(node.output_field).kind == "date" and type_of(node.expression).kind == "timestamp"
 
 
 def reads_time_as_number(node: Any) -> bool:

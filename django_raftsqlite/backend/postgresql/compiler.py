@@ -7,7 +7,7 @@ from typing import Any
 
 from django.core.exceptions import EmptyResultSet
 from django.db import ProgrammingError
-from django.db.models import DurationField, Max, Min
+from django.db.models import DurationField, FilteredRelation, Max, Min
 from django.db.models.constants import OnConflict
 from django.db.models.expressions import Col
 from django.db.models.fields.related_lookups import RelatedExact
@@ -75,6 +75,8 @@ class Translating(KnowingForms, Authoring, Narrowing, plain_compiler.WithinLimit
             node = sealed(self.narrowed(node))
         elif node is getattr(self, "having", None) or node is getattr(self, "qualify", None):
             node = in_safe_order(node)
+        elif type(node) is FilteredRelation:
+            return self.compile(sealed(guarded(vars(node)["resolved_condition"], self)))
         for translation in marks.translations(node, self):
             if (found := translation(node, self)) is not None:
                 self.note_translation(translation)

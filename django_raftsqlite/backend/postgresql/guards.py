@@ -21,7 +21,7 @@ from django.db.models.sql.where import AND, OR, NothingNode, WhereNode
 from .expressions import types
 from .expressions.rewriting import indexed
 from .expressions.sql import Rewritten, fill
-from .index_terms import conditions_of
+from .index_terms import conditions_of, connects
 from .translations import Sql, writes_own_sql
 
 _NEVER_RAISE: Final[Any] = (
@@ -85,7 +85,7 @@ def sealed(where: Any) -> Any:
     Beside `kind = 1`, SQLite would replace each other `kind` by 1. It does not look for such terms beneath a COLLATE,
     and yet finds them there for an index.
     """
-    if not any(type(each) is _Guarded for each in conditions_of(where, AND)):
+    if not any(type(each) is _Guarded for each in conditions_of(where, AND, OR)):
         return where
     clause: Any = Rewritten(where, lambda node, compiler: fill("({0}) COLLATE BINARY", compiler.compile(node)))
     return WhereNode([clause])
@@ -168,13 +168,19 @@ def _may_be_repeated(condition: Any) -> bool:
     return not (risk.partial or risk.unknown) and values <= _MOST_REPEATED_VALUES
 
 
-def _behind(guards: list[Any], condition: Any, compiler: Any) -> Any:
-    """Return a condition that repeats the guards which need further columns, or a subquery."""
+def _behind(guards: list[Any], condition: Any, compiler: Any, *, is_branch: bool = False) -> Any:
+    """Return a condition that repeats the guards which need further columns, or a subquery.
+
+    A branch of an OR repeats all guards, since SQLite tests it first if it finds the branch's rows by an index.
+    """
     risk = risk_of(condition)
     if not risk.partial or risk.unknown or condition.contains_aggregate or condition.contains_over_clause:
         return condition
+    if connects(condition, AND, OR) and _may_use_index(condition, compiler):
+        branches = [_behind(guards, each, compiler, is_branch=True) for each in condition.children]
+        return WhereNode(branches, condition.connector)
     columns = _columns(condition)
-    late = [each for each in guards if not _columns(each) <= columns or _has_subquery(each)]
+    late = [each for each in guards if is_branch or not _columns(each) <= columns or _has_subquery(each)]
     return _Guarded(WhereNode(late), condition) if late and not _may_use_index(condition, compiler) else condition
 
 

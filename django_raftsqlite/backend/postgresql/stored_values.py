@@ -173,8 +173,6 @@ class Values:
         if self._kind == "json":
             return self._canonical_json(key, old) if self._is_on else self._djangos_json(key, old, value)
         if self._kind == "numeric":
-            if isinstance(old, int) and value != self._read(old, self._connection.compatibility):
-                self._note(key, "only a site with the setting reads more than 15 of its digits")
             if not self.field.model._meta.managed and not math.isclose(value, float(old), abs_tol=1e-12):
                 raise DataError(f"{old!r} needs more decimal_places than the unmanaged model declares")
             value = Decimal(old) if isinstance(old, int) else value

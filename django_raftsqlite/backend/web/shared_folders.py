@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, cast
 
 from django.apps import apps
+from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.files.storage import FileSystemStorage, Storage, default_storage
 from django.core.files.uploadedfile import UploadedFile
@@ -33,6 +34,7 @@ from ...core.node.api import NodeConfig
 from ...core.node.start import members_file
 from ...signals import leader_changed, member_changed
 from ..configuration import configure
+from ..gateway.connections import in_tests
 from ..nodes import aliases
 from .folder_marks import keep_marks, lacking, leave_mark
 
@@ -68,7 +70,7 @@ class UploadFolder(NamedTuple):
     def fault(self) -> str | None:
         """Return why this machine must not use the folder, or None if it may."""
         node = configure(self.alias, connections.settings[self.alias]).node
-        if members_file.is_alone(node) or _is_on_the_network(self.path):
+        if members_file.is_alone(node) or in_tests() or _is_on_the_network(self.path):
             return None
         if not self.takes_marks():
             return (
@@ -115,8 +117,9 @@ def guard_storages() -> None:
     member_changed.connect(_mark_folders)
     for name in ("path", "url"):  # the other methods call path()
         setattr(FileSystemStorage, name, _guarded(getattr(FileSystemStorage, name)))
-    for owner, name, wrap in ((FileSystemStorage, "_save", _guarded_save), (FieldFile, "save", _naming_the_field)):
-        setattr(owner, name, wrap(getattr(owner, name)))
+    for name in ("save", "_save"):  # a subclass may replace one of them
+        setattr(FileSystemStorage, name, _guarded_save(getattr(FileSystemStorage, name)))
+    FieldFile.save = _naming_the_field(FieldFile.save)  # type: ignore[method-assign]
 
 
 def _guarded(method: Callable[..., str]) -> Callable[..., str]:
@@ -149,13 +152,13 @@ def _naming_the_field(save_file: Callable[..., None]) -> Callable[..., None]:
 
 def _guarded_save(save: Callable[..., str]) -> Callable[..., str]:
     @wraps(save)
-    def guarded(storage: FileSystemStorage, name: str, content: Any) -> str:
+    def guarded(storage: FileSystemStorage, name: str, content: Any, *args: Any, **kwargs: Any) -> str:
         saver = _saving.get()
         if saver is None and isinstance(content, UploadedFile):
             saver = DEFAULT_DB_ALIAS, f"A {type(storage).__name__} for uploads"
         if saver is not None and apps.ready:
             _require_shared_for(UploadFolder(Path(storage.location), *saver))
-        return save(storage, name, content)
+        return save(storage, name, content, *args, **kwargs)
 
     return guarded
 
@@ -181,17 +184,27 @@ def _mark_folders_of_cluster(using: str, node: str, **_signal: Any) -> None:
 
 
 def _mark_folders(using: str, node: str, **_signal: Any) -> None:
-    named = {folder.path for folder in upload_folders() if folder.alias == using and folder.takes_marks()}
-    local = [path for path in named if not _is_on_the_network(path)]
+    local = [path for path in _marked_folders(using) if not _is_on_the_network(path)]
     for path in local:
         leave_mark(path, node)
     keep_marks(local, configure(using, connections.settings[using]).node)
 
 
+def _marked_folders(alias: str | None = None) -> set[Path]:
+    """Return the folders that the members of a cluster, or of all clusters, mark.
+
+    An existing MEDIA_ROOT is among them also if no storage uses it, since one may be chosen below it at run time.
+    """
+    named = {each.path for each in upload_folders() if alias in {None, each.alias} and each.takes_marks()}
+    media = Path(settings.MEDIA_ROOT or "")
+    has_media = settings.MEDIA_ROOT and alias in {None, DEFAULT_DB_ALIAS} and media.is_dir()
+    return named | {media.absolute()} if has_media else named
+
+
 def _is_within_shared_folder(path: Path, node: NodeConfig) -> bool:
     """Return whether one of the folders that the members mark is shared, and has this one on the same mount."""
     inner = real_path(path)
-    for outer in {each.path for each in upload_folders() if each.takes_marks()}:
+    for outer in _marked_folders():
         if (top := real_path(outer)) in inner.parents and lacking(outer, node) is None:
             between = (each for each in (inner, *inner.parents) if top in each.parents)
             return not any(map(is_mount_point, between))

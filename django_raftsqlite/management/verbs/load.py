@@ -12,7 +12,7 @@ from django.core.management.base import CommandError
 from ...ops.backups.manifest import SUFFIX, ManifestError, decode_manifest
 from ...ops.backups.restoring import from_file
 from ...storage import GroupStorage
-from ...storage.history import storages_of
+from ...storage.history import group_storages, storages_of
 from ..arguments import Verbs, add_database
 from ..backup import uploads
 from ..backup.backups import (
@@ -103,6 +103,8 @@ def _moment_of_own_backup(cluster: Context, source: Path) -> datetime | None:
 
 def _files_in(context: Context, folder: Path) -> dict[str, Path]:
     wanted = with_data() if context.options["database"] is None else [context.alias]
+    if context.options["database"] is None and (context.options["keep_files"] or context.options["files_to"]):
+        wanted = [alias for alias in wanted if alias not in group_storages()]
     found = {path.stem: path for path in sorted(folder.glob("*.sqlite3"))}
     if not found.keys() & wanted:
         raise CommandError(f"the directory {folder} has no file {' or '.join(f'{each}.sqlite3' for each in wanted)}")

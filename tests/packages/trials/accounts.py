@@ -65,7 +65,14 @@ def allauth(shop):
     return Job(ask, lambda: sign_up("Émile", "Emile@example.com"))
 
 
-@trial("django-oauth-toolkit", "oauth2_provider", is_copied=True, keeps_state=True)
+@trial(
+    "django-oauth-toolkit",
+    "oauth2_provider",
+    is_copied=True,
+    keeps_state=True,
+    apart=True,
+    beside=("oauthlib==3.3.1",),  # with oauthlib 5, this release gives no token on PostgreSQL either
+)
 def oauth_toolkit(shop):
     def post(page, **form):
         client = visitor(path("o/", include("oauth2_provider.urls")))

@@ -20,7 +20,21 @@ from django.db import DataError, NotSupportedError, connection, migrations, mode
 from django.db.migrations.state import ProjectState
 from django.db.models import Avg, Case, Count, F, Func, Max, Q, Subquery, Sum, Value, When, Window
 from django.db.models.fields.json import KT
-from django.db.models.functions import Cast, Coalesce, Concat, Greatest, Lag, Ln, Mod, Now, Power, Rank, Round, Sqrt
+from django.db.models.functions import (
+    Cast,
+    Coalesce,
+    Concat,
+    FirstValue,
+    Greatest,
+    Lag,
+    Ln,
+    Mod,
+    Now,
+    Power,
+    Rank,
+    Round,
+    Sqrt,
+)
 from django.db.models.lookups import GreaterThan
 from django.db.models.sql import Query
 from django.db.models.sql.compiler import SQLCompiler
@@ -557,6 +571,45 @@ def test_groups_are_sorted_by_a_sum_of_no_row(rows: Any) -> None:
     rows.bulk_create([Entry(n=2, price=1), Entry(n=1, price=1)])
     totals = rows.values_list("n").annotate(paid=Sum("price", filter=Q(id__in=[]))).order_by("paid", "n")
     assert list(totals) == [(1, None), (2, None)]
+
+
+def test_a_stored_decimal_has_its_own_digits_as_a_text(rows: Any) -> None:
+    rows.create(wide=D("534848315268.27"), price=D("10.50"), stock=2)
+    rows.update(name=F("wide"))
+    texts = rows.values_list(
+        "name", Cast("wide", models.TextField()), Concat("total", Value(" EUR"), output_field=models.TextField())
+    )
+    assert list(texts) == [("534848315268.27", "534848315268.27", "21 EUR")]
+    assert rows.filter(wide__endswith=".27", total__iexact="21").exists()
+
+
+def test_a_date_plus_hours_that_is_declared_a_date_is_filtered_as_it_is_read(rows: Any) -> None:
+    rows.create(price=1, day=date(2024, 1, 31))
+    due = rows.annotate(due=models.ExpressionWrapper(F("day") + timedelta(hours=36), models.DateField()))
+    assert due.get(due=date(2024, 2, 1)).due == date(2024, 2, 1)
+    assert not due.filter(due__gt=date(2024, 2, 1)).exists()
+
+
+def test_a_constant_text_of_digits_stays_a_text_beside_a_decimal(rows: Any) -> None:
+    rows.create(price=1)
+    code = Case(When(price=1, then=Value("007")), default="price", output_field=models.TextField())
+    assert rows.values_list(code).get() == ("007",)
+    both = rows.order_by().values_list(Value("007")).union(rows.order_by().values_list("price"), all=True)
+    assert ("007",) in list(both)
+
+
+def test_a_decimal_computes_with_whatever_an_integer_column_holds(rows: Any) -> None:
+    rows.bulk_create([Entry(price=D("1.25"), n=3), Entry(price=1, n=0)])
+    rows.update(n=F("n") * 1.5)
+    raw("UPDATE TABLE SET n = '' WHERE n = 0")
+    assert rows.aggregate(sum=Sum(F("price") * F("n"))) == {"sum": D("5.625")}
+
+
+def test_a_key_equals_a_text_in_a_set_operation_and_beside_a_window(rows: Any) -> None:
+    rows.create(price=1, name="12", data={"a": "12"})
+    keys, names = (rows.order_by().values_list(each) for each in ("data__a", "name"))
+    assert [len(keys.intersection(names)), len(keys.difference(names)), len(keys.union(names))] == [1, 0, 1]
+    assert len(rows.annotate(first=Window(FirstValue("data__a"), order_by="id")).filter(name=F("first"))) == 1
 
 
 KEYS = ("12", 12, "true", True, 2**70)

@@ -1,6 +1,7 @@
 """Which folders of uploads count as shared. tests/process has real members."""
 
 import shutil
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -11,6 +12,7 @@ from django.core.files.uploadedfile import SimpleUploadedFile
 from django.db.models import FileField
 from django.db.models.fields.files import FieldFile
 from django.test import override_settings
+from django.test import utils as test_utils
 
 from django_raftsqlite.backend.web import folder_marks, shared_folders
 from django_raftsqlite.core.common import disks
@@ -57,6 +59,13 @@ class ByTenant(Storage):
         return FileSystemStorage(self.folder).save(name, ContentFile(content.read()))
 
 
+class WritingItself(FileSystemStorage):
+    def _save(self, name, content):
+        Path(self.location).mkdir(exist_ok=True)
+        Path(self.path(name)).write_bytes(content.read())
+        return name
+
+
 def save_by_field(storage, saved=list):
     field = FileField()
     field.set_attributes_from_name("scan")
@@ -67,6 +76,7 @@ def save_by_field(storage, saved=list):
 
 SAVES = {
     "a field with another storage": lambda folder: save_by_field(FileSystemStorage(folder)),
+    "a storage that writes its files itself": lambda folder: save_by_field(WritingItself(folder)),
     "a storage that delegates": lambda folder: save_by_field(ByTenant(folder)),
     "an upload": lambda folder: FileSystemStorage(folder).save("a", SimpleUploadedFile("a", b"Ada's")),
 }
@@ -91,6 +101,21 @@ def test_a_folder_that_is_chosen_at_run_time_must_be_shared_too(tmp_path, media,
     assert not (tmp_path / "own/a").exists()
     save(media / "tenant")
     assert [each.name for each in (media / "tenant").iterdir()] == ["a"]
+
+
+def test_a_shared_media_root_counts_also_if_no_storage_of_the_settings_uses_it(tmp_path):
+    elsewhere = {"default": {"BACKEND": "django.core.files.storage.InMemoryStorage"}}
+    with override_settings(MEDIA_ROOT=tmp_path, STORAGES=elsewhere):
+        for member in ("b:1", "c:1"):
+            shared_folders._mark_folders("default", member)
+        SAVES["an upload"](tmp_path / "wizard")
+    assert (tmp_path / "wizard/a").exists()
+
+
+def test_a_projects_tests_may_save_uploads_anywhere(tmp_path, monkeypatch):
+    monkeypatch.setattr(test_utils._TestState, "saved_data", None, raising=False)
+    SAVES["an upload"](tmp_path)
+    assert (tmp_path / "a").exists()
 
 
 def test_the_sites_own_files_may_stay_on_one_machine(tmp_path, media):

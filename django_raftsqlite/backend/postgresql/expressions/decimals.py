@@ -73,10 +73,15 @@ def exact(node: Any, compiler: Any) -> Sql:
     found = type_of(node)
     sql = ordinary(node, compiler)
     if found.kind != "numeric":
-        return sql
+        return fill("({0} + 0)", sql) if may_hold_anything(node) else sql
     return call(
         "pg1_decimal", with_all_digits(node, as_read(node, sql, found.places), compiler), literal(found.places)
     )
+
+
+def may_hold_anything(node: Any) -> bool:
+    """Return whether an integer is a column in which the setup may have left a fraction or a text."""
+    return dialect.get().even_count is not None and type(node) is Col and type_of(node).kind == "integer"
 
 
 def as_read(node: Any, sql: Sql, places: int | None) -> Sql:

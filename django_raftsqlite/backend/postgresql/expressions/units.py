@@ -16,7 +16,7 @@ from django.db.models.expressions import Col, CombinedExpression, Ref
 from ...functions.decimals import STORED_DIGITS
 from ..translations import Sql
 from . import types
-from .decimals import column_bound, is_computed, literal
+from .decimals import column_bound, is_computed, literal, may_hold_anything
 from .dialects import dialect
 from .float4 import is_real
 from .rewriting import either, is_deep, is_short, may_repeat, repeating
@@ -133,6 +133,8 @@ def _given(node: Any, compiler: Any) -> Units | None:
         return None
     sql = ordinary(node, compiler)
     if kind == "integer":
+        if may_hold_anything(node):
+            return Units(sql, 0, math.inf, fill("typeof({0}) = 'real'", sql)).limited()
         return Units(sql, 0, _bound(node)).limited()
     return _scaled(sql, places, _bound(node) * 10**places - 1)
 

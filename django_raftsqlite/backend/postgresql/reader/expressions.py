@@ -15,6 +15,7 @@ from ..expressions import decimals
 from ..expressions.rewriting import is_deep
 from ..expressions.sql import fill
 from ..expressions.types import column_field
+from ..guards import in_safe_order, risk_of
 from ..translations import Sql
 from . import aggregates, comparisons, containers, datatypes, functions, moments, operators, patterns, subqueries
 from .aggregates import Frame, Group, Over
@@ -240,7 +241,11 @@ OPERATOR_FORMS: Final[dict[str, Callable[[str, Tree, Scope], Any]]] = {
 def _logic(parts: Tree, scope: Scope) -> Any:
     word = parts["boolop"].removesuffix("_EXPR")
     conditions = [condition(each, word) for each in read_all(parts["args"], scope)]
-    return negated(conditions[0]) if word == "NOT" else (all_of if word == "AND" else any_of)(conditions)
+    if word == "NOT":
+        return negated(conditions[0])
+    joined = (all_of if word == "AND" else any_of)(conditions)
+    is_in_orms_query = scope.reading.is_embedded and scope.reading.compiler.query.alias_cols
+    return in_safe_order(joined) if is_in_orms_query and risk_of(joined).partial else joined
 
 
 def _boolean_test(parts: Tree, scope: Scope) -> Any:

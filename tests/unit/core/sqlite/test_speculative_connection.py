@@ -10,12 +10,13 @@ from contextlib import closing
 import apsw
 import pytest
 
+from django_raftsqlite.core.common.protocols import NEWEST
 from django_raftsqlite.core.sqlite.dry_run.speculative import SpeculativeConnection
 from django_raftsqlite.core.sqlite.errors import NodeFault, StatementError
 from django_raftsqlite.core.sqlite.sql import judgement
 from tests.support.deadlines import scaled
 
-from .replay import REGISTRARS, Replica, statement
+from .replay import REGISTRARS, Replica, statement, use_protocol
 
 Make = Callable[..., Replica]
 
@@ -286,6 +287,8 @@ def test_only_a_change_of_the_schema_makes_it_judge_a_statement_again(
     monkeypatch.setattr(
         judgement, "judgement_of", lambda on, sql, **more: texts.append(sql) or judge(on, sql, **more)
     )
+    replica.apply(use_protocol(NEWEST))
+    replica.done("CREATE TABLE counted(n)")  # from then on, the file says when its schema has changed
     write = "UPDATE t SET b = 1"
     with closing(SpeculativeConnection(replica.path, REGISTRARS, durable=False)) as speculative:
         for statements in ([write, between, write, "SAVEPOINT s", write], [write]):
