@@ -48,6 +48,7 @@ class DatabaseOperations(SQLiteDatabaseOperations):
     """The operations that differ from Django's, because of replication or APSW's version of SQLite."""
 
     compiler_module = "django_raftsqlite.backend.lossless.compiler"
+    connection: Any
 
     def __init__(self, connection: Any) -> None:
         super().__init__(connection)
@@ -62,11 +63,11 @@ class DatabaseOperations(SQLiteDatabaseOperations):
 
     def return_insert_columns(self, fields: Any) -> Any:
         """Return the clause RETURNING for Django 5.2."""
-        return self._returning_generated(fields) or super().return_insert_columns(fields)
+        return self._returning_generated(fields) or super().return_insert_columns(fields)  # type: ignore[misc]
 
     def returning_columns(self, fields: Any) -> Any:
         """Return the clause RETURNING for later versions of Django."""
-        return self._returning_generated(fields) or super().returning_columns(fields)  # type: ignore[misc]
+        return self._returning_generated(fields) or super().returning_columns(fields)
 
     def _returning_generated(self, fields: Any) -> Any:
         if self.connection.compatibility != "sqlite" or not any(each.generated for each in fields or ()):

@@ -97,6 +97,7 @@ def test_the_other_setups_settings_are_refused_until_the_step(site: Club, on: bo
         site.members.count,
         lambda: site.members.create(name="new"),
         lambda: site.execute("SELECT 1"),
+        connection.ensure_connection,
         lambda: connection.cursor().executemany("DELETE FROM club_member WHERE id = %s", [[1]]),
         lambda: connection.cursor().executescript("DELETE FROM club_member;"),
         lambda: later.insert(site.members.model(name="queued")),

@@ -25,7 +25,7 @@ _MAY_LOSE: Final = times.KINDS - {"date"} | {"json"}
 
 def is_lossy(node: Any, connection: Any) -> bool:
     """Return whether a node is a generated column that may hold another value than its expression has in a query."""
-    field = node.target if type(node) is Col else None
+    field: Any = node.target if type(node) is Col else None
     return bool(getattr(field, "generated", False)) and _is_lossy(field.model, field.name, connection.alias)
 
 

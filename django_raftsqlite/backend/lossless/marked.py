@@ -107,7 +107,7 @@ def _needs_documents(node: Any) -> bool:
 def compare_keys_in_subquery(query: Any) -> None:
     """Move the lookups of keys from the aggregates over a subquery into that subquery, which has their documents."""
     inner = query.inner_query
-    moved = {}
+    moved: dict[Any, Any] = {}
     for node in () if inner.combinator else (each for total in query.annotations.values() for each in walk(total)):
         if isinstance(node, models.Lookup) and type(node.lhs) is Ref and node.rhs_is_direct_value():
             (source,) = node.lhs.get_source_expressions()

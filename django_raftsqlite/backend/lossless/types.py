@@ -40,13 +40,11 @@ def retyped(node: Any, found: Type) -> Type:
         return OTHER
     if (found == types.UNKNOWN and _is_word(node)) or (found.kind == "numeric" and _chooses_text(node)):
         return types.TEXT
-    if found.kind == "timestamp" and cuts_to_day(node):
-        return types.type_of_field(node.output_field)
     if type(node) in {Col, models.Value, Rewritten}:
         return BIGINT if found.kind == "integer" else found
     if writes_own_sql(node) and types.formula_of(node) is None:
         return _of_own_sql(node, found)
-    if isinstance(node, TruncBase | functions.Extract):
+    if isinstance(node, TruncBase | functions.Extract) or (found.kind == "timestamp" and cuts_to_day(node)):
         found = types.type_of_field(types.declared_field(node))
     if found == DURATION or found.kind in types.NUMBERS:
         return _of_count(node, found)

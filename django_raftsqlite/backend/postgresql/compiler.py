@@ -76,7 +76,7 @@ class Translating(KnowingForms, Authoring, Narrowing, plain_compiler.WithinLimit
         elif node is getattr(self, "having", None) or node is getattr(self, "qualify", None):
             node = in_safe_order(node)
         elif type(node) is FilteredRelation:
-            return self.compile(sealed(guarded(vars(node)["resolved_condition"], self)))
+            node = sealed(guarded(vars(node)["resolved_condition"], self))
         for translation in marks.translations(node, self):
             if (found := translation(node, self)) is not None:
                 self.note_translation(translation)

@@ -22,7 +22,7 @@ from .expressions.containers import refuse_mixed_arrays
 from .expressions.long_columns import wide_columns
 from .expressions.memo import with_memo
 from .expressions.sql import fill, ordinary, replaced
-from .shortcuts import Shortcut
+from .shortcuts import Shortcut, shortcuts_that_are_off
 from .translations import Sql
 
 _CONSTANTS: Final = frozenset(("NULL", "0", "%s"))
@@ -33,6 +33,7 @@ class KnowingForms:
     """The part of every compiler that tells the translations in which forms its query needs values."""
 
     query: Any
+    connection: Any
 
     @cached_property
     def row_sets(self) -> list[Any]:
@@ -43,6 +44,13 @@ class KnowingForms:
     def selects_exactly(self) -> bool:
         """Whether the query selects computed decimals in their exact form; see :mod:`~.expressions.decimals`."""
         return getattr(self.query, "selects_exactly", False)
+
+    def options(self) -> object:
+        """Return what the SQL of a listed query depends on, apart from its shape."""
+        return self.connection.collation, shortcuts_that_are_off()
+
+    def kind_of_field(self, field: Any) -> str:
+        return types.type_of_field(field).kind
 
 
 @contextmanager
@@ -193,7 +201,12 @@ class Updating:
     """The part of the compiler of UPDATE that checks the new values, and computes them from the old rows."""
 
     query: Any
+    connection: Any
     assign: Callable[[Any, Any, Any], Any]
+
+    def to_store(self, field: Any, value: Any) -> Any:
+        """Return a field's new value as it is stored."""
+        return Assigning(field, self.assign).get_db_prep_save(value, self.connection)
 
     def assigning_sql(self, as_sql: Callable[[], Any]) -> Any:
         """Return the result of ``as_sql``, in which each new value has passed ``assign``."""

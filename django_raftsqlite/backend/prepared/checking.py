@@ -6,8 +6,7 @@ import os
 from collections.abc import Callable
 from typing import Any, Final
 
-from ..postgresql.translations import Sql
-from .templates import Result
+from .templates import Result, Sql
 
 VARIABLE: Final = "RAFTSQLITE_CHECK_TEMPLATES"
 IS_ON: Final = bool(os.environ.get(VARIABLE))

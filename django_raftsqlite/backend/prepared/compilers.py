@@ -11,14 +11,11 @@ from django.core.exceptions import EmptyResultSet, FullResultSet
 from django.db.models.sql import DeleteQuery, InsertQuery, Query, UpdateQuery
 from django.db.models.sql.constants import GET_ITERATOR_CHUNK_SIZE, MULTI
 
-from ..postgresql.assignment import Assigning
-from ..postgresql.shortcuts import shortcuts_that_are_off
-from ..postgresql.translations import Sql
 from . import checking
 from .patches import django_is_patched
 from .recording import Recording, refuse_own_placeholders, with_known_constants
 from .shapes import Shape, Slot, Unlisted
-from .templates import Result, Template, entries, row_converter
+from .templates import Result, Sql, Template, entries, row_converter
 
 
 class Preparing:
@@ -27,12 +24,17 @@ class Preparing:
     Only the SQL that the compiler itself runs comes from a template. Others who ask for SQL may also read the joins
     that a full compilation adds to the query.
 
-    A setup's compiler has ``converting``, which calls a function under the setup's rules for values, and ``finished``,
-    which makes a statement of a template's SQL and those values.
+    A setup's compiler adds these methods:
+
+    - ``options`` returns what else its SQL depends on.
+    - ``kind_of_field`` names the type of a column, such as "integer".
+    - ``converting`` calls a function under the setup's rules for values.
+    - ``finished`` makes a statement of a template's SQL and those values.
     """
 
     query: Any
     connection: Any
+    options: Callable[[], object]
     converting: Callable[..., Any]
     finished: Callable[[str, Sequence[Any]], Sql]
 
@@ -58,7 +60,7 @@ class Preparing:
             return write()
         connection = self.connection
         operations = type(connection.ops), len(vars(connection.ops))
-        shape = Shape(self, type(self), connection.alias, connection.collation, operations, shortcuts_that_are_off())
+        shape = Shape(self, type(self), connection.alias, operations, self.options())
         try:
             self.converting(self._fill, shape)
         except (Unlisted, EmptyResultSet, FullResultSet):
@@ -95,6 +97,8 @@ class Preparing:
 
 class PreparingSelect(Preparing):
     """The part of the compiler of SELECT."""
+
+    col_count: Any
 
     def as_sql(self, with_limits: bool = True, with_col_aliases: bool = False) -> Any:
         write = partial(super().as_sql, with_limits, with_col_aliases)  # type: ignore[misc]
@@ -137,7 +141,7 @@ class PreparingDelete(Preparing):
 
     listed_query: type = DeleteQuery
 
-    def as_sql(self) -> Any:
+    def as_sql(self, *_: Any, **__: Any) -> Any:
         return self._prepared(super().as_sql)  # type: ignore[misc]
 
     def _fill(self, shape: Shape) -> None:
@@ -147,10 +151,10 @@ class PreparingDelete(Preparing):
 
 
 class PreparingUpdate(Preparing):
-    """The part of the compiler of UPDATE. The setup's ``assign`` checks a value on its way into a column."""
+    """The part of the compiler of UPDATE. The setup's ``to_store`` converts and checks a field's new value."""
 
     listed_query: type = UpdateQuery
-    assign: Callable[[Any, Any, Any], Any]
+    to_store: Callable[[Any, Any], Any]
     _stored_places: dict[int, int]
     """The place in the shape of each new value that is no expression and not NULL, by its place in the query."""
 
@@ -158,7 +162,7 @@ class PreparingUpdate(Preparing):
         """Run an UPDATE with RETURNING. Django has this method since 6.0."""
         return self._running(super().execute_returning_sql, *args, **kwargs)  # type: ignore[misc]
 
-    def as_sql(self) -> Any:
+    def as_sql(self, *_: Any, **__: Any) -> Any:
         return self._prepared(super().as_sql)  # type: ignore[misc]
 
     def _fill(self, shape: Shape) -> None:
@@ -175,7 +179,7 @@ class PreparingUpdate(Preparing):
             elif hasattr(value, "prepare_database_save"):
                 raise Unlisted
             else:
-                stored = Assigning(field, self.assign).get_db_prep_save(value, self.connection)
+                stored = self.to_store(field, value)
                 if stored is not None:
                     self._stored_places[place] = len(shape.values)
                 shape.key.append(stored is None)
@@ -206,7 +210,7 @@ class PreparingInsert(Preparing):
     returning_fields: Any
     _saved: dict[int, Any] | None = None
 
-    def as_sql(self) -> Any:
+    def as_sql(self, *_: Any, **__: Any) -> Any:
         query = self.query
         write = super().as_sql  # type: ignore[misc]
         if len(query.objs) != 1 or query.on_conflict or not query.fields:

@@ -10,15 +10,13 @@ from typing import Any, Final
 
 from django.db import models
 from django.db.models.expressions import Col, Ref
-from django.db.models.sql.compiler import PositionRef  # type: ignore[attr-defined]  # the stubs lack it
+from django.db.models.sql.compiler import PositionRef
 from django.db.models.sql.datastructures import Join
 
 from ..compiler import Parameters, has_own_placeholder
-from ..postgresql.expressions.types import type_of_field
-from ..postgresql.translations import Sql
 from .patches import has_stock_operations, is_stock
 from .shapes import Shape, Slot, Unlisted, counts_rows
-from .templates import Converter, Entry, Models, Result, Template
+from .templates import Converter, Entry, Models, Result, Sql, Template
 
 _COMPARED_KINDS: Final = frozenset(
     ("integer", "text", "uuid", "boolean", "date", "time", "datetime", "timestamp", "duration")
@@ -37,7 +35,7 @@ class Recording:
         self._order: list[Any] = []
 
     def entry(self, write: Callable[[], Sql], limits: str) -> Entry:
-        """Return what is to be known of the shape. ``write`` compiles the query, whose slice has the SQL ``limits``."""
+        """Return the shape's entry. ``write`` compiles the query, whose slice has the SQL ``limits``."""
         try:
             self._check_fields()
             template = self._template(*self._with_slots(write), limits)
@@ -51,9 +49,9 @@ class Recording:
         shape = self._shape
         if not has_stock_operations(self._compiler.connection):
             raise Unlisted
-        if not all(type_of_field(each).kind in _COMPARED_KINDS for each in shape.compared):
+        if not all(self._compiler.kind_of_field(each) in _COMPARED_KINDS for each in shape.compared):
             raise Unlisted
-        if not all(type_of_field(each).kind == "integer" for each in shape.added):
+        if not all(self._compiler.kind_of_field(each) == "integer" for each in shape.added):
             raise Unlisted
 
     def _with_slots(self, write: Callable[[], Sql]) -> Sql:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import date, time, timedelta
 from operator import attrgetter
 from typing import Any, Final
@@ -50,7 +50,7 @@ class Slot:
 class Shape:
     """One query, taken apart.
 
-    - ``key`` names fields by their ids. So whoever keeps the key must keep the ``fields``, or an id may be used again.
+    - ``key`` names fields by their ids. Whoever keeps the key must keep the ``fields``, or an id may be used again.
     - ``values`` are the parameters.
     - ``places`` has the range in ``values`` of each lookup and constant, by the id of that node.
     - ``compared`` and ``added`` are the fields of lookups and of sums. Their types are checked once, at recording.
@@ -58,9 +58,9 @@ class Shape:
 
     __slots__ = ("_compiler", "added", "compared", "fields", "key", "places", "values")
 
-    def __init__(self, compiler: Any, *key: Hashable) -> None:
+    def __init__(self, compiler: Any, *key: object) -> None:
         self._compiler = compiler
-        self.key: list[Hashable] = [compiler.query.model, *key]
+        self.key: list[object] = [compiler.query.model, *key]
         self.values: list[Any] = []
         self.places: dict[int, range] = {}
         self.fields: list[Any] = []
@@ -84,7 +84,7 @@ class Shape:
 
     # ---- FROM and WHERE
 
-    def add_rows(self, query: Query) -> None:
+    def add_rows(self, query: Any) -> None:
         """Add the tables and the conditions of a query."""
         if any(_unlisted_parts(query)) or query.group_by is not None or not query.alias_cols:
             raise Unlisted
@@ -111,14 +111,14 @@ class Shape:
         else:
             raise Unlisted
 
-    def _add_flag(self, lookup: Any) -> Hashable:
+    def _add_flag(self, lookup: Any) -> object:
         """Add a lookup with True or False, which is a part of its SQL."""
         if type(lookup.rhs) is not bool:
             raise Unlisted
         self._add_values(lookup, ())
         return lookup.rhs
 
-    def _add_scalar(self, lookup: Any) -> Hashable:
+    def _add_scalar(self, lookup: Any) -> object:
         value = lookup.rhs
         if type(value) is bool:
             return self._add_flag(lookup)
@@ -127,7 +127,7 @@ class Shape:
         self._add_parameters(lookup)
         return type(value), value == ""  # the empty text needs no collation
 
-    def _add_list(self, lookup: Any) -> Hashable:
+    def _add_list(self, lookup: Any) -> object:
         if type(lookup.rhs) is not list or len(lookup.rhs) > MOST_LISTED_VALUES:
             raise Unlisted
         classes = frozenset(map(type, lookup.rhs))
@@ -153,14 +153,15 @@ class Shape:
             if type(term) is not str:
                 raise Unlisted
         names, is_deferring = query.deferred_loading
-        low, high = query.low_mark, query.high_mark
+        low = query.low_mark
+        high = query.high_mark
         self.key += _options_of_select(query)
         self.key += tuple(query.order_by), tuple(query.select_for_update_of), _frozen(query.select_related)
         self.key += frozenset(names), is_deferring, low == 0, high is None, high == low + 1
         self.key += tuple(query.values_select), len(query.select), len(query.annotations)
         for column in query.select:
             self._add_column(column)
-        if (selected := query.selected) is not None:  # type: ignore[attr-defined]  # the stubs lack it
+        if (selected := query.selected) is not None:
             if not {int, str}.issuperset(map(type, selected.values())):
                 raise Unlisted
             self.key.append(tuple(selected.items()))
@@ -228,7 +229,7 @@ def _is_integer(field: object) -> bool:
     return isinstance(field, models.IntegerField)
 
 
-def _frozen(related: Any) -> Hashable:
+def _frozen(related: Any) -> object:
     """Return the relations of ``select_related()`` as a key."""
     return related if type(related) is bool else tuple([(name, _frozen(each)) for name, each in related.items()])
 
@@ -243,7 +244,7 @@ _COMPARISONS: Final[tuple[type, ...]] = tuple(
     )
     for name in names.split()
 )
-LOOKUPS: Final[dict[type, Callable[[Shape, Any], Hashable]]] = {
+LOOKUPS: Final[dict[type, Callable[[Shape, Any], object]]] = {
     **dict.fromkeys(_COMPARISONS, Shape._add_scalar),
     **dict.fromkeys((lookups.In, related_lookups.RelatedIn, lookups.Range), Shape._add_list),
     **dict.fromkeys((lookups.IsNull, related_lookups.RelatedIsNull), Shape._add_flag),

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from copy import copy
 from operator import attrgetter
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from django.core.signals import setting_changed
 
 from ...core.common.store import Store
+
+Sql: TypeAlias = tuple[str, Sequence[Any]]
 
 MOST_CHARACTERS: Final = 4_000_000
 """The limit of the store. That is about 4,000 shapes of a model with 20 columns, and 40 MB of memory."""

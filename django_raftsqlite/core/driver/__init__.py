@@ -14,7 +14,6 @@
 - ``pinning.py``: rewrites an INSERT so that a revalidation returns the same ids.
 - ``functions/``: refuses SQL functions that another connection lacks, or another member computes differently.
 - ``counting.py``: the counters behind ``last_insert_rowid()``, ``changes()`` and ``total_changes()``.
-- ``provisional_rowids.py``: refuses to read a rowid that its row may not keep.
 - ``imitation.py``: gives a test case temporary tables, with the refusals that they have in production.
 - ``types.py``: adapters for parameters, and converters for results.
 - ``literals.py``: inlines parameters when a statement has more than SQLite accepts.

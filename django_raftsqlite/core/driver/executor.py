@@ -56,7 +56,7 @@ from .functions.capabilities import (
 from .functions.local import Functions
 from .literals import MAX_PARAMETERS, with_literals
 from .locking.owner import RowLocked
-from .provisional_rowids import forget_committed_rowids, refuse_last_rowid, refuse_new_rowids
+from .read_committed.provisional_rowids import forget_committed_rowids, refuse_last_rowid, refuse_new_rowids
 from .read_committed.transaction import ReadCommittedTransaction
 from .reading import Answer, Reader, Readers, bind, moment
 from .script import Read
@@ -215,13 +215,7 @@ class Executor:
             refuse_last_rowid(self._readers, sql, classified)
         transaction = self.transaction
         if transaction is not None:
-            transaction.deadline.restart()
-            if classified.kind is not Kind.ROLLBACK:
-                transaction.check()
-            forget_committed_rowids(transaction, self.is_between_blocks)
-            refuse_new_rowids(self._readers, transaction, sql, classified)
-            if (classified.private or transaction.schema_words) and self.must_stay():
-                classified = self._in_test_case(transaction, sql, parameters, classified)
+            classified = self._admitted_to(transaction, sql, parameters, classified)
             if classified.kind is Kind.READ:
                 return self._read_in(self._opened, sql, parameters, classified)
         elif classified.for_update:
@@ -229,6 +223,17 @@ class Executor:
         elif classified.kind is Kind.READ:
             return self._read_alone(home, sql, parameters, classified)
         return _RUN[classified.kind](self, sql, parameters, classified)
+
+    def _admitted_to(self, transaction: Transaction, sql: str, parameters: Any, classified: Classified) -> Classified:
+        """Return how a transaction runs its next statement. Raise if it cannot."""
+        transaction.deadline.restart()
+        if classified.kind is not Kind.ROLLBACK:
+            transaction.check()
+        forget_committed_rowids(transaction, self.is_between_blocks)
+        refuse_new_rowids(self._readers, transaction, sql, classified)
+        if (classified.private or transaction.schema_words) and self.must_stay():
+            return self._in_test_case(transaction, sql, parameters, classified)
+        return classified
 
     def _in_test_case(
         self, transaction: Transaction, sql: str, parameters: Any, classified: Classified

@@ -63,5 +63,5 @@ def refuse_as_in_production(transaction: Transaction, block: Block | None, schem
         raise private_write_too_late()
     if block.is_writing:
         raise NotSupportedError(
-            "Temporary tables exist on this connection only and cannot be used after the first write of a transaction."
+            "Temporary tables exist on this connection only, and cannot be used after a transaction's first write."
         )

@@ -82,8 +82,9 @@ def refuse_reused_names(storage: GroupStorage, source: Path, copy: Path) -> None
     if reused:
         raise CommandError(
             f"nothing was changed: rows of {source} refer to names whose uploads in {storage.database} were "
-            f"deleted, or may be others now: {_some(reused)}. Add --files-to TIME, with the time at which the file was "
-            "saved, to give each name back to its upload of then. If the present uploads are right, add --keep-files."
+            f"deleted, or may be others now: {_some(reused)}. Add --files-to TIME, with the time at which the "
+            "file was saved, to give each name back to its upload of then. If the present uploads are right, add "
+            "--keep-files."
         )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from datetime import UTC, datetime
 from decimal import Decimal
+from functools import wraps
 from itertools import count
 from types import SimpleNamespace
 
@@ -65,7 +66,7 @@ with isolate_apps("django_raftsqlite"):
 
         class Meta:
             app_label = "django_raftsqlite"
-            ordering = ["n"]  # noqa: RUF012 - a test changes it
+            ordering = ["n"]
 
 
 @pytest.fixture
@@ -204,9 +205,14 @@ def test_a_time_means_the_same_in_any_zone(jars):
 def test_a_library_that_patches_django_later_sees_each_compilation(jars, compilations, patched, name):
     rows = jars.select_related("shelf")
     original = getattr(patched, name)
+
+    @wraps(original)
+    def wrapper(*args, **kwargs):
+        return original(*args, **kwargs)
+
     list(rows.all())
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(patched, name, lambda *args, **kwargs: original(*args, **kwargs))
+        patch.setattr(patched, name, wrapper)
         list(rows.all())
         list(rows.all())
     list(rows.all())

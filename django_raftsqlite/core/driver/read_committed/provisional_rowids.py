@@ -9,12 +9,12 @@ from collections.abc import Callable
 
 import apsw
 
-from ..sqlite.sql.classify import Classified, counters_called
-from ..sqlite.sql.compiling import Actions, actions_of
-from ..sqlite.text import QUERIES, may_name_rowid
-from .counting import provisional_rowid
-from .reading import Readers
-from .transaction import Transaction
+from ...sqlite.sql.classify import Classified, counters_called
+from ...sqlite.sql.compiling import Actions, actions_of
+from ...sqlite.text import QUERIES, may_name_rowid
+from ..counting import provisional_rowid
+from ..reading import Readers
+from ..transaction import Transaction
 
 _READING = QUERIES | {"CREATE"}
 
