@@ -21,4 +21,8 @@ class RaftSQLiteConfig(AppConfig):
         use_running_cluster()
         register_checks()
         guard_storages()
+        if self.apps.is_installed("django.contrib.sessions"):
+            from .ops.expired_sessions import clear_in_batches  # noqa: PLC0415
+
+            clear_in_batches()
         open_nodes_of_servers()
