@@ -145,7 +145,7 @@ class PreparingDelete(Preparing):
         return self._prepared(super().as_sql)  # type: ignore[misc]
 
     def _fill(self, shape: Shape) -> None:
-        if len(self.query.alias_map) > 1 or self.query.annotations:  # Django would write a subquery
+        if self.query.count_active_tables() > 1 or self.query.annotations:  # Django would write a subquery
             raise Unlisted
         shape.add_rows(self.query)
 
@@ -167,7 +167,7 @@ class PreparingUpdate(Preparing):
 
     def _fill(self, shape: Shape) -> None:
         query = self.query
-        if len(query.alias_map) > 1 or query.annotations or query.related_updates or not query.values:
+        if query.count_active_tables() > 1 or query.annotations or query.related_updates or not query.values:
             raise Unlisted
         shape.add_rows(query)
         shape.add_fields([field for field, _, _ in query.values])

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from datetime import date, time, timedelta
 from operator import attrgetter
+from types import NoneType
 from typing import Any, Final
 from uuid import UUID
 
@@ -131,7 +132,7 @@ class Shape:
         if type(lookup.rhs) is not list or len(lookup.rhs) > MOST_LISTED_VALUES:
             raise Unlisted
         classes = frozenset(map(type, lookup.rhs))
-        if not all(issubclass(each, _SCALARS) for each in classes):
+        if not all(issubclass(each, (*_SCALARS, NoneType)) for each in classes):  # `in` leaves None out
             raise Unlisted
         return classes, self._add_parameters(lookup)
 
