@@ -507,6 +507,23 @@ def test_the_orms_select_cannot_read_a_sites_cte(here: None) -> None:
         sql(f"WITH deal AS (SELECT 'émile' AS code, 1 AS price) {text}", params)
 
 
+class Word(models.Expression):
+    """A part of a text for SQLite, which is no SQL. Wagtail's search builds its queries so."""
+
+    def as_sql(self, compiler: Any, connection: Any) -> Any:
+        return "'%s'*", ["É"]
+
+
+class Begins(models.Lookup):
+    def as_sql(self, compiler: Any, connection: Any) -> Any:
+        text, params = compiler.compile(Word())
+        return "code GLOB %s", [(text % tuple(params)).replace("'", "")]
+
+
+def test_sqlites_expression_may_compile_parts_that_are_no_sql(here: None) -> None:
+    assert [each.id for each in Deal.objects.filter(Begins(F("code"), ""))] == [3]
+
+
 def test_a_site_without_sql_of_its_own_never_loads_the_parser(tmp_path: Any) -> None:
     program = f"""
 import sys, django

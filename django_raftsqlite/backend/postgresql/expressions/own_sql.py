@@ -14,7 +14,7 @@ from ...compiler import WithinLimits
 from ..containers import field_of
 from ..reader.nodes import Months, Row, kind
 from ..reader.values import as_sqlites
-from ..translations import Sql, has_sql_for_sqlite, is_sites, translates
+from ..translations import Sql, is_sites, translates
 from . import formulas, types
 from .sql import COMPARISONS, Rewritten, by_django, fill, ordinary, replaced
 
@@ -39,7 +39,7 @@ def _as_written(node: Any, compiler: Any) -> Sql:
     """Return SQLite's SQL. Only its parameters get the ORM's spelling."""
     reader = formulas.reader.get()
     before = reader.for_sqlite
-    reader.for_sqlite = node if has_sql_for_sqlite(node.__class__) else before
+    reader.for_sqlite = node
     try:
         sql, params = WithinLimits.compile(compiler, node)
     finally:

@@ -80,7 +80,7 @@ class Compilation:
 class OwnExpressions:
     """Reads the own expressions of one query, whose tables they may name. So they may those of the ``outer`` query.
 
-    ``for_sqlite`` is the node whose ``as_sqlite()`` is running, if any.
+    ``for_sqlite`` is the node that is writing SQLite's SQL, if any.
     """
 
     for_sqlite: Any = None
@@ -124,7 +124,7 @@ class OwnExpressions:
     def _is_for_postgresql(self, node: Any) -> bool:
         if has_sql_for_sqlite(getattr(node, "source_expression", node).__class__):
             return False
-        # What an as_sqlite() builds itself is SQLite's too. Its operands are not.
+        # The nodes that SQLite's SQL compiles beside its declared operands are SQLite's too.
         return self.for_sqlite is None or any(node == each for each in walk(self.for_sqlite))
 
     def read(self, node: Any) -> Any:
@@ -167,7 +167,7 @@ class OwnExpressions:
             return False
         try:
             tree, _ = parse_expression(sql, params)
-        except OnlyForSqlite:
+        except (OnlyForSqlite, ProgrammingError):
             return True
         connection = self.compiler.connection
         return not sqlites.names_sqlites([tree], connection, partial(sqlites.is_projects, connection))
