@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from django.contrib.sessions.backends.db import SessionStore
 from django.db import connections, router
+from django.db.models import QuerySet
 from django.utils import timezone
 
 from ..backend.gateway.connections import has_node
@@ -28,8 +29,8 @@ def _in_batches(clear_at_once: Callable[[Any], None]) -> Callable[[Any], None]:
     def clear_expired(store: Any) -> None:
         model = store.get_model_class()
         alias = router.db_for_write(model)
-        if has_node(connections[alias]):
-            expired = model.objects.using(alias).filter(expire_date__lt=timezone.now())
+        expired = model.objects.using(alias).filter(expire_date__lt=timezone.now())
+        if has_node(connections[alias]) and type(expired).delete is QuerySet.delete:  # another may only mark the rows
             while _delete_batch(expired):
                 pass
         else:

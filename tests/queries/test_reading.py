@@ -500,6 +500,23 @@ def test_the_orms_select_that_locks_rows_leaves_the_sql_around_it_postgresqls(da
     assert databases.same(ask).error is None
 
 
+def test_the_orms_select_passes_on_its_collations_and_the_texts_by_which_it_sorts(databases: Databases) -> None:
+    def ask() -> Any:
+        some = Deal.objects.exclude(code__icontains="zz")
+        text, params = some.values(plain=functions.Collate("code", "C")).query.sql_with_params()
+        distinct = some.order_by("code").values("n").distinct().query.sql_with_params()
+        return sql(f"SELECT plain FROM ({text}) s ORDER BY plain", params), sql(*distinct)
+
+    assert databases.same(ask).error is None
+
+
+def test_the_orms_slice_needs_parentheses_in_a_sites_union(here: None) -> None:
+    text, params = Deal.objects.filter(code__iexact="ÉMILE").values("id")[:1].query.sql_with_params()
+    assert sql(f"SELECT 9 UNION ALL ({text})", params) == [(9,), (3,)]
+    with pytest.raises(NotSupportedError, match="no parentheses"):
+        sql(f"SELECT 9 UNION ALL {text}", params)
+
+
 def test_the_orms_select_cannot_read_a_sites_cte(here: None) -> None:
     text, params = Deal.objects.filter(code__iexact="ÉMILE").values("price").query.sql_with_params()
     assert sql(f"WITH price AS ({text}) SELECT price / 8 FROM price", params) == [(D("0.025"),)]

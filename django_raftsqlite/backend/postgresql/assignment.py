@@ -22,7 +22,7 @@ from ..functions import casts as cast_functions
 from ..functions import decimals as decimal_functions
 from ..functions import long_decimals
 from ..functions.numbers import in_range
-from ..prepared.shapes import Slot
+from ..prepared.shapes import Converted
 from .containers import is_array, is_container, stored
 from .expressions import casts, containers, decimals, long_columns, quick_decimals, search, types, wide_decimals
 from .expressions.rewriting import may_rewrite, walk
@@ -172,8 +172,8 @@ class Assigning:
 
     def get_db_prep_save(self, value: Any, connection: Any) -> Any:
         """Prepare a value as the field does, and check the result."""
-        if type(value) is Slot:
-            return value
+        if type(value) is Converted:
+            return value.value
         value = wide_decimals.as_written(self._field, value)
         return self._assign(self._field, self._field.get_db_prep_save(value, connection=connection), connection)
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from django.core.exceptions import EmptyResultSet
 from django.db import ProgrammingError
-from django.db.models import DurationField, FilteredRelation, Max, Min
+from django.db.models import DurationField, FilteredRelation, Max, Min, TextField
 from django.db.models.constants import OnConflict
 from django.db.models.expressions import Col
 from django.db.models.fields.related_lookups import RelatedExact
@@ -39,7 +39,7 @@ from .index_terms import with_index_terms
 from .inverted.narrowing import Narrowing
 from .reader.datatypes import NUMERIC, field_for, field_of_value, kind_of_field
 from .reader.own_expressions import name_of_column, reading_within
-from .reader.rows import Shape
+from .reader.rows import Shape, own_collation
 from .reader.tables import with_known_type
 from .semi_joins import with_semi_joins
 from .shared_compilers import AggregatingExactly, KnowingForms, SelectingExactly, Updating
@@ -180,7 +180,7 @@ class SelectCompiler(
         # Another compiler has written the columns of distinct(*fields), or of a filter on a window.
         is_wrapped = bool(self.query.distinct_fields or self.qualify)
         select = self.get_select()[0] if is_wrapped else self.select
-        shapes = [Shape(name_of_column(node, alias), field_of_value(node)) for node, _, alias in select]
+        shapes = [self._shape_of(node, alias) for node, _, alias in select]
         if is_wrapped:
             return shapes
         if self.query.combinator:  # the other parts may have other places, or other kinds of numbers
@@ -188,7 +188,12 @@ class SelectCompiler(
             fields = (common.get(place, each.field) for place, each in enumerate(shapes))
             fields = (NUMERIC if kind_of_field(each) == "numeric" else each for each in fields)
             return [Shape(each.name, field) for each, field in zip(shapes, fields, strict=True)]
-        return shapes + [Shape("?column?", field_of_value(node)) for node, _, _ in self.extra_select]
+        return shapes + [self._shape_of(term.expression, None) for term, _, _ in self.extra_select]
+
+    def _shape_of(self, node: Any, alias: str | None) -> Shape:
+        field = field_of_value(node)
+        collation = own_collation(node, self) if kind_of_field(field) == "text" else None
+        return Shape(name_of_column(node, alias), TextField(db_collation=collation) if collation else field)
 
     def _select(self, with_limits: bool, with_col_aliases: bool) -> Any:
         query = self.query

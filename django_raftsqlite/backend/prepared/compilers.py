@@ -12,9 +12,9 @@ from django.db.models.sql import DeleteQuery, InsertQuery, Query, UpdateQuery
 from django.db.models.sql.constants import GET_ITERATOR_CHUNK_SIZE, MULTI
 
 from . import checking
-from .patches import django_is_patched
+from .patches import watch_for
 from .recording import Recording, refuse_own_placeholders, with_known_constants
-from .shapes import Shape, Slot, Unlisted
+from .shapes import Converted, Shape, Slot, Unlisted
 from .templates import Result, Sql, Template, entries, row_converter
 
 
@@ -56,9 +56,11 @@ class Preparing:
     def _prepared(self, write: Callable[[], Sql]) -> Sql:
         """Return the statement that ``write`` would compile in full."""
         self._result = None
-        if not self._is_running or type(self.query) is not self.listed_query or django_is_patched():
+        if not self._is_running or type(self.query) is not self.listed_query:
             return write()
         connection = self.connection
+        if watch_for(type(self), type(connection.ops)).is_patched():
+            return write()
         operations = type(connection.ops), len(vars(connection.ops))
         shape = Shape(self, type(self), connection.alias, operations, self.options())
         try:
@@ -155,15 +157,30 @@ class PreparingUpdate(Preparing):
 
     listed_query: type = UpdateQuery
     to_store: Callable[[Any, Any], Any]
-    _stored_places: dict[int, int]
-    """The place in the shape of each new value that is no expression and not NULL, by its place in the query."""
+    _converted: dict[int, tuple[int, Any]]
+    """For the new values that have been converted, by their place in the query: that in the shape, and the result."""
 
     def execute_returning_sql(self, *args: Any, **kwargs: Any) -> Any:
         """Run an UPDATE with RETURNING. Django has this method since 6.0."""
         return self._running(super().execute_returning_sql, *args, **kwargs)  # type: ignore[misc]
 
     def as_sql(self, *_: Any, **__: Any) -> Any:
-        return self._prepared(super().as_sql)  # type: ignore[misc]
+        self._converted = {}
+        return self._prepared(partial(self._with_values, super().as_sql))  # type: ignore[misc]
+
+    def _with_values(self, write: Callable[[], Sql]) -> Sql:
+        """Compile the query. A field converts its value only once, since that may use up an iterator, or warn."""
+        given = self.query.values
+        if not self._converted:
+            return write()
+        try:
+            self.query.values = [
+                (field, model, Converted(self._converted[place][1]) if place in self._converted else value)
+                for place, (field, model, value) in enumerate(given)
+            ]
+            return write()
+        finally:
+            self.query.values = given
 
     def _fill(self, shape: Shape) -> None:
         query = self.query
@@ -172,7 +189,6 @@ class PreparingUpdate(Preparing):
         shape.add_rows(query)
         shape.add_fields([field for field, _, _ in query.values])
         shape.add_fields(getattr(self, "returning_fields", None) or ())
-        self._stored_places = {}
         for place, (field, _, value) in enumerate(query.values):
             if hasattr(value, "resolve_expression"):
                 shape.add_assigned_sum(field, value)
@@ -180,30 +196,32 @@ class PreparingUpdate(Preparing):
                 raise Unlisted
             else:
                 stored = self.to_store(field, value)
-                if stored is not None:
-                    self._stored_places[place] = len(shape.values)
-                shape.key.append(stored is None)
-                shape.add_stored(stored)
+                self._converted[place] = len(shape.values), stored
+                shape.add_assigned(stored)
 
     def _with_slots(self, shape: Shape, write: Callable[[], Sql]) -> Sql:
-        def with_slots(place: int, value: Any) -> Any:
-            if place in self._stored_places:
-                return Slot(self._stored_places[place])
-            return with_known_constants(value, shape) if hasattr(value, "resolve_expression") else value
-
         given = self.query.values
+        converted = self._converted
         refuse_own_placeholders([field for field, _, _ in given])
         try:
-            self.query.values = [(*each[:2], with_slots(place, each[2])) for place, each in enumerate(given)]
+            self._converted = {
+                place: (in_shape, None if value is None else Slot(in_shape))
+                for place, (in_shape, value) in converted.items()
+            }
+            self.query.values = [
+                (field, model, value if place in converted else with_known_constants(value, shape))
+                for place, (field, model, value) in enumerate(given)
+            ]
             return write()
         finally:
             self.query.values = given
+            self._converted = converted
 
 
 class PreparingInsert(Preparing):
     """The part of the compiler of INSERT, for one row. Several rows share the work of writing their SQL anyway.
 
-    A field's ``pre_save()`` may count or store something, and so must run only once. ``_saved`` has its results.
+    A field's ``pre_save()`` and its conversion must run only once. ``_saved`` has the values that they have given.
     """
 
     listed_query: type = InsertQuery
@@ -229,14 +247,16 @@ class PreparingInsert(Preparing):
                 raise Unlisted
         shape.add_fields(fields)
         shape.add_fields(self.returning_fields or ())
-        for stored in map(super().prepare_value, fields, self._saved.values()):  # type: ignore[misc]
+        for field in fields:
+            stored = super().prepare_value(field, self._saved[id(field)])  # type: ignore[misc]
+            self._saved[id(field)] = Converted(stored)
             shape.add_stored(stored)
 
     def _with_slots(self, _shape: Shape, write: Callable[[], Sql]) -> Sql:
         refuse_own_placeholders(self.query.fields)
         saved = self._saved
         try:
-            self._saved = {id(field): Slot(place) for place, field in enumerate(self.query.fields)}
+            self._saved = {id(field): Converted(Slot(place)) for place, field in enumerate(self.query.fields)}
             return write()
         finally:
             self._saved = saved
@@ -245,4 +265,4 @@ class PreparingInsert(Preparing):
         return super().pre_save_val(field, obj) if self._saved is None else self._saved[id(field)]  # type: ignore[misc]
 
     def prepare_value(self, field: Any, value: Any) -> Any:
-        return value if type(value) is Slot else super().prepare_value(field, value)  # type: ignore[misc]
+        return value.value if type(value) is Converted else super().prepare_value(field, value)  # type: ignore[misc]

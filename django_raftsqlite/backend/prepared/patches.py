@@ -7,8 +7,10 @@ django-cachalot does. It may patch at any time, so each query compares the class
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import lru_cache
 from itertools import chain
-from types import FunctionType
+from operator import is_not
+from types import FunctionType, GetSetDescriptorType, MemberDescriptorType
 from typing import Any, Final
 
 from django.db import models
@@ -28,6 +30,10 @@ _USED: Final[tuple[type, ...]] = (
     *(Query, BaseTable, Join, WhereNode, *LOOKUPS),
     *(Col, Ref, Star, CombinedExpression, Coalesce, models.Count, models.OrderBy, models.Value),
 )
+_USUAL_KINDS: Final = frozenset(
+    (type, property, classmethod, staticmethod, GetSetDescriptorType, MemberDescriptorType, type(lru_cache(id)))
+)
+"""The types of the other code that Django's classes have."""
 
 
 def is_stock(definition: Any) -> bool:
@@ -37,35 +43,35 @@ def is_stock(definition: Any) -> bool:
 
 
 def _is_patch(attribute: Any) -> bool:
-    """Return whether an attribute of a class is a library's function or wrapper, or a mock."""
-    if type(attribute) is FunctionType:
+    """Return whether an attribute of a class is a library's function, wrapper or descriptor, or a mock."""
+    kind = type(attribute)
+    if kind is FunctionType:
         return not is_stock(attribute)
-    return callable(attribute) and not (is_djangos(attribute) and type(attribute).__module__ in _WRAPPERS)
-
-
-_WRAPPERS: Final = frozenset(("builtins", "functools"))
-"""The modules of the other callables that Django's classes have: classes, static methods and cached functions."""
+    is_code = callable(attribute) or hasattr(kind, "__get__")
+    return is_code and not (kind in _USUAL_KINDS or is_djangos(kind))
 
 
 class Watch:
-    """The attributes of some classes and of their bases, as last seen. Any thread may use it without a lock."""
+    """The attributes of some classes, as last seen. Any thread may use it without a lock."""
 
     def __init__(self, classes: Iterable[type]) -> None:
-        bases = {base for each in classes for base in each.__mro__[:-1]}
-        self._attributes = [vars(each).values() for each in bases]
+        self._attributes = [vars(each).values() for each in classes]
         self._seen: tuple[list[Any], bool] = [], False
 
     def is_patched(self) -> bool:
         """Return whether one of the classes now has a patch."""
         attributes = list(chain.from_iterable(self._attributes))
         seen, is_patched = self._seen
-        if attributes != seen:
+        if len(attributes) != len(seen) or any(map(is_not, attributes, seen)):  # a wrapper may equal its function
             is_patched = any(map(_is_patch, attributes))
             self._seen = attributes, is_patched
         return is_patched
 
 
-django_is_patched: Final = Watch(_USED).is_patched
+@lru_cache(maxsize=64)
+def watch_for(compiler_class: Any, operations_class: Any) -> Watch:
+    """Return the watch of Django's classes, and of the two that a connection hands out."""
+    return Watch({compiler_class, operations_class, *(base for each in _USED for base in each.__mro__[:-1])})
 
 
 def has_stock_operations(connection: Any) -> bool:

@@ -6,7 +6,7 @@ The slots show where each value goes. Any other parameter would be a value that 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from django.db import models
 from django.db.models.expressions import Col, Ref
@@ -42,8 +42,9 @@ class Recording:
         except Unlisted:
             template = None
         query = self._compiler.query
-        related = (each.join_field.related_model for each in _joins(query))
-        return Entry(template, Models({query.model, *related}), self._shape.fields)
+        involved = {query.model, *(each.join_field.related_model for each in _joins(query))}
+        is_fixed = template is not None and (template.result is None or all(map(_has_fixed_columns, involved)))
+        return Entry(template if is_fixed else None, Models(involved), self._shape.fields)
 
     def _check_fields(self) -> None:
         shape = self._shape
@@ -87,14 +88,14 @@ class Recording:
 
     def _places(self, params: Sequence[Any]) -> list[int]:
         """Return the place of each parameter. Each value must be one, or it may have gone into the text."""
-        values = self._shape.values
-        nulls = [place for place, value in enumerate(values) if value is None]  # Django may write NULL, or pass None
-        if not all(type(each) is Slot or (each is None and nulls) for each in params):
+        null = self._shape.null
+        if not all(type(each) is Slot or (each is None and null is not None) for each in params):
             raise Unlisted
-        places = [nulls[0] if each is None else each.place for each in params]
-        if len({*places, *nulls}) < len(values):
+        places = [null if each is None else each.place for each in params]
+        values = enumerate(self._shape.values)
+        if not {place for place, value in values if value is not None or null is None} <= set(places):
             raise Unlisted
-        return places
+        return cast("list[int]", places)
 
 
 def with_known_constants(node: Any, shape: Shape) -> Any:
@@ -123,6 +124,14 @@ def _has_stock_condition(join: Any) -> bool:
     fields = relation, getattr(relation, "field", relation)
     methods = (getattr(type(each), "get_extra_restriction", None) for each in fields)
     return type(join) is Join and all(map(is_stock, methods))
+
+
+def _has_fixed_columns(model: Any) -> bool:
+    """Return whether a model's names and its order always mean the same columns. Some depend on the language."""
+    meta = model._meta
+    terms = (each.expression if type(each) is models.OrderBy else each for each in meta.ordering or ())
+    has_plain_order = all(type(each.name if type(each) is models.F else each) is str for each in terms)
+    return has_plain_order and all(is_stock(each.get_col) for each in set(map(type, meta.concrete_fields)))
 
 
 def _sorts_by_column(term: Any) -> bool:

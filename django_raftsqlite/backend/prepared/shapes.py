@@ -48,22 +48,33 @@ class Slot:
         self.place = place
 
 
+class Converted:
+    """A field's new value that has been converted for storing. A field must not convert it again."""
+
+    __slots__ = ("value",)
+
+    def __init__(self, value: Any) -> None:
+        self.value = value
+
+
 class Shape:
     """One query, taken apart.
 
     - ``key`` names fields by their ids. Whoever keeps the key must keep the ``fields``, or an id may be used again.
     - ``values`` are the parameters.
     - ``places`` has the range in ``values`` of each lookup and constant, by the id of that node.
+    - ``null`` is the place of a value of which the key says that it is None, if there is one.
     - ``compared`` and ``added`` are the fields of lookups and of sums. Their types are checked once, at recording.
     """
 
-    __slots__ = ("_compiler", "added", "compared", "fields", "key", "places", "values")
+    __slots__ = ("_compiler", "added", "compared", "fields", "key", "null", "places", "values")
 
     def __init__(self, compiler: Any, *key: object) -> None:
         self._compiler = compiler
         self.key: list[object] = [compiler.query.model, *key]
         self.values: list[Any] = []
         self.places: dict[int, range] = {}
+        self.null: int | None = None
         self.fields: list[Any] = []
         self.compared: list[Any] = []
         self.added: list[Any] = []
@@ -194,6 +205,13 @@ class Shape:
             raise Unlisted
         self.values.append(value)
 
+    def add_assigned(self, value: Any) -> None:
+        """Add such a value of an UPDATE, in which Django may write NULL in place of a parameter."""
+        self.key.append(value is None)
+        if value is None:
+            self.null = len(self.values)
+        self.add_stored(value)
+
     def add_assigned_sum(self, field: Any, node: Any) -> None:
         """Add a field's new value that is a sum or a difference of integers, such as ``Coalesce(F("n"), 0) - 1``."""
         self.added.append(field)
@@ -207,9 +225,9 @@ class Shape:
         elif node_class is Col:
             self._add_column(node)
             self.added.append(node.output_field)
-        elif _is_sum(node) and not node._constructor_args[1] and _is_integer(node.output_field):
+        elif _is_sum(node):
             operands = node.get_source_expressions()
-            self.key += getattr(node, "connector", None), type(node.output_field), len(operands)
+            self.key += getattr(node, "connector", None), len(operands)
             for each in operands:
                 self._add_sum(each)
         else:
@@ -223,11 +241,11 @@ def counts_rows(count: Any) -> bool:
 
 
 def _is_sum(node: Any) -> bool:
-    return type(node) is Coalesce or (type(node) is CombinedExpression and node.connector in {"+", "-"})
-
-
-def _is_integer(field: object) -> bool:
-    return isinstance(field, models.IntegerField)
+    """Return whether a node adds, subtracts or replaces NULL, and has no declared type or other option."""
+    if type(node) is Coalesce:
+        return not node._constructor_args[1]
+    is_combined = type(node) is CombinedExpression and node.connector in {"+", "-"}
+    return is_combined and len(node._constructor_args[0]) == 3 and not node._constructor_args[1]
 
 
 def _frozen(related: Any) -> object:

@@ -481,7 +481,7 @@ class Executor:
             self._begin(self.begin_word or self._transaction_mode)
         if self.transaction is None:
             return self._submit(sql, parameters, classified)
-        self._tested_block.is_writing |= not classified.private
+        self._tested_block.is_writing |= not (classified.private or self.is_between_blocks())
         transaction = self._able_to_write(self.transaction)
         transaction.write(self._pragmas, reason=sql)
         refuse_if_members_differ(
@@ -803,8 +803,8 @@ class Executor:
         else:
             action = self._opened.release if classified.kind is Kind.RELEASE else self._opened.rollback_to
         self.finish(lambda: action(name))
-        if classified.kind is Kind.SAVEPOINT and self.is_between_blocks():
-            self._tested_block = imitation.Block(self._opened.savepoint_depth)
+        if self.transaction is not None and self.is_between_blocks():  # the code's outermost block begins or ends
+            self._tested_block = imitation.Block(self.transaction.savepoint_depth)
         return Answer()
 
     # ---- transactions

@@ -13,6 +13,7 @@ from typing import Final
 from ..exceptions import NotSupportedError, OperationalError
 from ..sqlite.entry import Parameters
 from ..sqlite.sql.classify import mixes_private_tables
+from ..sqlite.text import folded, names
 from .errors import private_write_too_late
 from .transaction import Transaction
 
@@ -44,7 +45,11 @@ def schemas_of(transaction: Transaction, sql: str, parameters: Parameters) -> di
         program = transaction.execute(f"EXPLAIN {sql}", parameters, writes=False).rows
     except OperationalError:  # which the statement itself reports
         return {}
-    return {int(str(step[2])): bool(step[3]) for step in program if step[1] == "Transaction"}
+    schemas = {int(str(step[2])): bool(step[3]) for step in program if step[1] == "Transaction"}
+    views = transaction.execute("SELECT name FROM sqlite_temp_schema WHERE type = 'view'", None, writes=False).rows
+    if not names(sql).isdisjoint(folded(str(name)) for (name,) in views):
+        schemas.setdefault(_TEMP, False)
+    return schemas
 
 
 def is_replicated_write(schemas: dict[int, bool]) -> bool:

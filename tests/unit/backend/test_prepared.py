@@ -5,19 +5,21 @@ from __future__ import annotations
 import threading
 from datetime import UTC, datetime
 from decimal import Decimal
-from functools import wraps
+from functools import partialmethod, wraps
 from itertools import count
 from types import SimpleNamespace
 
 import pytest
 from django.db import connection, connections, models, transaction
 from django.db.models import F, Q
+from django.db.models.expressions import RawSQL
 from django.db.models.functions import Coalesce
 from django.db.models.lookups import GreaterThan
 from django.db.models.sql.compiler import SQLCompiler
 from django.db.models.sql.datastructures import Join
 from django.test.utils import CaptureQueriesContext, isolate_apps
 from django.utils import timezone
+from django.utils.functional import lazy
 
 from django_raftsqlite.backend.prepared import checking, compilers, templates
 
@@ -178,6 +180,24 @@ def test_a_field_prepares_each_new_row_once(jars):
     assert list(jars.filter(n__gt=6).values_list("number", flat=True)) == [first + 1, first + 2, first + 3]
 
 
+def test_a_field_converts_each_value_once_also_if_the_write_is_compiled_in_full(jars):
+    with pytest.warns(RuntimeWarning, match="naive datetime") as warned:
+        jars.update(filled=datetime(2026, 1, 1), n=F("n") * 2)
+    assert len(warned) == 1
+
+
+def test_a_sum_of_mixed_types_needs_no_output_field(jars):
+    assert jars.filter(n=1).update(price=Coalesce(F("price"), 0) + 1.5, number=F("n") + RawSQL("1", [])) == 1
+    assert jars.values_list("price", "number").get(n=1) == (Decimal("2.5"), 2)
+
+
+def test_an_order_that_is_chosen_for_each_query_is_not_kept(jars, monkeypatch):
+    monkeypatch.setattr(Jar._meta, "ordering", [lazy(lambda: "-n" if present.tenant else "n", str)()])
+    for tenant, first in ((0, 0), (1, 4)):
+        monkeypatch.setattr(present, "tenant", tenant)
+        assert jars.first().n == first
+
+
 def test_a_join_with_a_librarys_condition_is_compiled_each_time(jars, monkeypatch):
     for tenant, found in ((0, 5), (1, 0), (0, 5)):
         monkeypatch.setattr(present, "tenant", tenant)
@@ -201,8 +221,10 @@ def test_a_time_means_the_same_in_any_zone(jars):
             assert jars.filter(filled=timezone.localtime(NOON)).first().filled == NOON
 
 
-@pytest.mark.parametrize(("patched", "name"), [(SQLCompiler, "execute_sql"), (Join, "as_sql")])
-def test_a_library_that_patches_django_later_sees_each_compilation(jars, compilations, patched, name):
+@pytest.mark.parametrize("as_patch", [lambda function: function, partialmethod])
+@pytest.mark.parametrize(("patched", "name"), [(SQLCompiler, "execute_sql"), (Join, "as_sql"), (None, "get_select")])
+def test_a_library_that_patches_django_later_sees_each_compilation(jars, compilations, patched, name, as_patch):
+    patched = patched or connection.ops.compiler("SQLCompiler")
     rows = jars.select_related("shelf")
     original = getattr(patched, name)
 
@@ -212,7 +234,7 @@ def test_a_library_that_patches_django_later_sees_each_compilation(jars, compila
 
     list(rows.all())
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(patched, name, wrapper)
+        patch.setattr(patched, name, as_patch(wrapper))
         list(rows.all())
         list(rows.all())
     list(rows.all())

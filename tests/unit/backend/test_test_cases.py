@@ -88,6 +88,7 @@ def test_a_temporary_table_sees_the_rows_of_earlier_transactions(driver, around,
         [CREATE, [[FILL]]],
         [[CREATE, ADD, JOIN]],
         [CREATE, "INSERT INTO coupon SELECT code FROM wanted"],
+        ["CREATE TEMP VIEW codes AS SELECT code FROM coupon", "INSERT INTO coupon SELECT code || 'x' FROM codes"],
         [CREATE, "DELETE FROM coupon WHERE code IN (SELECT code FROM wanted)"],
     ],
 )
@@ -95,6 +96,14 @@ def test_a_temporary_table_is_refused_beside_a_replicated_write_or_in_a_savepoin
     with around(), pytest.raises(NotSupportedError, match="this connection"):
         run(driver, steps)
     driver.execute("DROP TABLE IF EXISTS temp.wanted")
+    driver.execute("DROP VIEW IF EXISTS temp.codes")
+
+
+def test_a_block_without_a_savepoint_is_a_new_transaction_too(driver):
+    with as_a_test_case():
+        run(driver, [CREATE, [ADD]])
+        with transaction.atomic(savepoint=False):
+            assert run(driver, [FILL, JOIN]) == [("a",)]
 
 
 def test_a_tests_temporary_table_ends_with_the_test(driver):

@@ -60,11 +60,18 @@ class SortingByKeys:
         if self.query.distinct:
             selected = [node for node, _, _ in select]
             order_by = [
-                (term, sql)
+                (term, self._without_key(term, sql))
                 for term, sql in order_by
                 if not (collation_of(self, term.expression) and term.expression in selected)
             ]
         return super().get_extra_select(order_by, select)  # type: ignore[misc]
+
+    def _without_key(self, term: Any, sql: Any) -> Any:
+        """Return a term of an order with its text in the place of that text's key, so that DISTINCT selects the text."""
+        if sql[2] or collation_of(self, term.expression) != EN_US:
+            return sql
+        text, params = self.compile(term.expression)
+        return f"{text} ASC", params, False
 
     def in_index_order(self, order_by: list[Any], group_by: list[Any]) -> Any:
         order_by, group_by = super().in_index_order(order_by, group_by)  # type: ignore[misc]

@@ -12,6 +12,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
+from django.db.models import TextField
+
 from ....core.sqlite.sql.classify import markers
 from ....core.sqlite.text import (
     Token,
@@ -20,6 +22,7 @@ from ....core.sqlite.text import (
     from_comment,
     in_comment,
     located_tokens,
+    outer_tokens,
     quoted,
     tokens,
 )
@@ -36,10 +39,13 @@ from .sources import Cte
 from .values import as_sqlites
 
 _LABEL: Final = re.compile(rf" {re.escape(MARK)} (/\* rows (\d{{1,9}}) ([0-9a-f]{{8}}) ([^*]*) \*/)")
+_SET_OPERATORS: Final = frozenset(("UNION", "INTERSECT", "EXCEPT", "ALL", "DISTINCT"))
+_OF_A_WHOLE_SELECT: Final = frozenset(("UNION", "INTERSECT", "EXCEPT", "ORDER", "LIMIT"))
+"""The clauses of the ORM's SELECT that would reach into a site's union, unless parentheses end them."""
 _AFTER_A_TABLE: Final = frozenset(
     (
-        *(")", ";", "WHERE", "ORDER", "LIMIT", "OFFSET", "FETCH", "FOR"),
-        *("UNION", "INTERSECT", "EXCEPT", "ON", "RETURNING", "WITH"),
+        *(")", ";", "ORDER", "LIMIT", "OFFSET", "FETCH", "FOR", "ON", "RETURNING", "WITH"),
+        *_SET_OPERATORS,
     )
 )
 """The tokens that may follow the ORM's SELECT. Any other, such as AND, would continue one of its clauses."""
@@ -109,13 +115,21 @@ def labelled(sql: str, shapes: Sequence[Shape]) -> str:
     if not shapes:
         return f"{sql} {MARK}"
     outline = _outline(sql)
-    columns = (f"{in_comment(each.name)}:{name_of_type(each.field)}" for each in shapes)
+    columns = map(_in_label, shapes)
     return f"{sql} {MARK} /* rows {len(outline)} {_checksum(outline)} {' '.join(columns)} */"
 
 
+def _in_label(shape: Shape) -> str:
+    collation = getattr(shape.field, "db_collation", None)
+    column = f"{in_comment(shape.name)}:{name_of_type(shape.field)}"
+    return f"{column}@{in_comment(collation)}" if collation else column
+
+
 def _shape(column: str) -> Shape:
+    column, _, collation = column.partition("@")
     name, _, type_name = column.partition(":")
-    return Shape(from_comment(name), type_named(type_name))
+    field = TextField(db_collation=from_comment(collation)) if collation else type_named(type_name)
+    return Shape(from_comment(name), field)
 
 
 def is_marked_by_site(sql: str) -> bool:
@@ -147,11 +161,17 @@ def taken_apart(sql: str, params: Any) -> tuple[str, dict[str, Embedded]]:
 
 def _start_of_select(sql: str, label: re.Match[str], earliest: int) -> int:
     """Return where the SELECT before a label begins. Refuse it if a site has edited it."""
-    outline = _outline(sql[earliest : label.start()])[-int(label[2]) :]
-    following = next(tokens(sql[label.end() :]), Token("other", ";"))
-    if _checksum(outline) != label[3] or following.text.upper() not in _AFTER_A_TABLE:
+    before_label = [(0, ""), *_outline(sql[earliest : label.start()])]
+    outline = before_label[-int(label[2]) :]
+    following = next(tokens(sql[label.end() :]), Token("other", ";")).text.upper()
+    if _checksum(outline) != label[3] or following not in _AFTER_A_TABLE:
         raise unsupported("the ORM's SELECT with a changed text, unlike one in a subquery,")
-    return earliest + outline[0][0]
+    start = earliest + outline[0][0]
+    if _SET_OPERATORS & {before_label[-len(outline) - 1][1].upper(), following}:
+        clauses = {each.text for _, each in outer_tokens(sql[start : label.start()])}
+        if clauses & _OF_A_WHOLE_SELECT:
+            raise unsupported("in a union, the ORM's SELECT with its own union, order or slice but no parentheses")
+    return start
 
 
 def only_select(outer_sql: str, selects: Mapping[str, Embedded]) -> Embedded | None:
