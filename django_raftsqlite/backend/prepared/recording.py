@@ -131,7 +131,7 @@ def _has_fixed_columns(model: Any) -> bool:
     meta = model._meta
     terms = (each.expression if type(each) is models.OrderBy else each for each in meta.ordering or ())
     has_plain_order = all(type(each.name if type(each) is models.F else each) is str for each in terms)
-    return has_plain_order and all(is_stock(each.get_col) for each in set(map(type, meta.concrete_fields)))
+    return has_plain_order and all(is_stock(each.get_col) for each in set(map(type, meta.fields)))
 
 
 def _sorts_by_column(term: Any) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from copy import copy
+from itertools import repeat
 from operator import attrgetter
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -23,15 +24,20 @@ _facts_of_field: Final = attrgetter("column", "null")
 class Models:
     """What a query's SQL has taken from its models. Some libraries and tests change a model while the site runs."""
 
-    __slots__ = ("_fields", "_of_fields", "_of_models", "_options")
+    __slots__ = ("_fields", "_of_fields", "_of_models", "_options", "_without_converter")
 
     def __init__(self, models: Iterable[Any]) -> None:
         self._options = [model._meta for model in models]
         self._fields = [field for each in self._options for field in each.concrete_fields]
         self._of_models = [(*facts, copy(order)) for *facts, order in map(_facts_of_model, self._options)]
         self._of_fields = list(map(_facts_of_field, self._fields))
+        self._without_converter = [
+            each for each in set(map(type, self._fields)) if not hasattr(each, "from_db_value")
+        ]
 
     def are_unchanged(self) -> bool:
+        if any(map(hasattr, self._without_converter, repeat("from_db_value"))):
+            return False
         has_same_tables = list(map(_facts_of_model, self._options)) == self._of_models
         return has_same_tables and list(map(_facts_of_field, self._fields)) == self._of_fields
 

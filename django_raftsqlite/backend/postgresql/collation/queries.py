@@ -67,7 +67,7 @@ class SortingByKeys:
         return super().get_extra_select(order_by, select)  # type: ignore[misc]
 
     def _without_key(self, term: Any, sql: Any) -> Any:
-        """Return a term of an order with its text in the place of that text's key, so that DISTINCT selects the text."""
+        """Return a term of an order with its text in the place of that text's key, for DISTINCT to select."""
         if sql[2] or collation_of(self, term.expression) != EN_US:
             return sql
         text, params = self.compile(term.expression)
