@@ -597,7 +597,8 @@ def test_init_commands_run_on_every_connection() -> None:
 def test_the_transaction_mode_is_there_before_the_first_query_and_may_be_changed() -> None:
     """django-tasks-db does both."""
     for mode in (None, "IMMEDIATE"):
-        wrapper = DatabaseWrapper({**connection.settings_dict, "OPTIONS": {"transaction_mode": mode}}, "second")
+        options = {**connection.settings_dict["OPTIONS"], "transaction_mode": mode}
+        wrapper = DatabaseWrapper({**connection.settings_dict, "OPTIONS": options}, "second")
         try:
             assert wrapper.transaction_mode == mode
             wrapper.transaction_mode = "EXCLUSIVE"
