@@ -37,9 +37,10 @@ def _case(way: Way, setup: str, django: str, labels: str, *, in_ci: bool = False
 # Those in CI share one version of Django, because its environment takes a minute to install.
 RUNS = [
     *(
-        _case(way, setup, django, LABELS, in_ci=(way, setup, django) == (ONE_NODE, "postgresql", "6.1"))
+        _case(way, setup, django, LABELS)
         for django, way, setup in product(("5.2", "6.1"), (ONE_NODE, FOLLOWER, ATTACHED), setups.RECOMMENDED)
     ),
+    _case(ONE_NODE, "postgresql", "6.1", FEW_LABELS, in_ci=True),
     _case(FOLLOWER, "sqlite", "6.1", FEW_LABELS, in_ci=True),
     _case(ONE_NODE, "sqlite", "5.2", MORE_LABELS),
     _case(ONE_NODE, "postgresql", "5.2", MORE_LABELS),
