@@ -24,7 +24,6 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from .core.common import logs as _logs  # noqa: F401 - before any module has a logger
-from .core.common import removed as _removed
 from .core.version import __version__
 
 if TYPE_CHECKING:
@@ -71,8 +70,6 @@ _HOME = {
 
 def _import_name(name: str) -> Any:
     # Imported on first use: the layers below live in this package too, and must not import Django.
-    if name == "concurrent":  # `from ... import` would replace the message of an AttributeError
-        raise ImportError(_removed.instead_of_concurrent("concurrent()", "Use django.db.transaction.atomic()"))
     if name not in _HOME:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     value = getattr(import_module(f".{_HOME[name]}", __name__), name)

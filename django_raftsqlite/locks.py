@@ -9,8 +9,7 @@ import warnings
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
-from functools import wraps
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
 from asgiref.sync import sync_to_async
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
@@ -30,7 +29,6 @@ from .backend.gateway.connections import (
 )
 from .core.common.decorators import F, wrapped
 from .core.common.interruptions import Event
-from .core.common.removed import instead_of_concurrent
 
 __all__ = ["SHORTEST_LEASE", "Held", "lock"]
 
@@ -38,16 +36,6 @@ T = TypeVar("T")
 
 SHORTEST_LEASE = 2.0
 """The shortest lease in seconds. A shorter one could expire between two log entries."""
-
-
-def _refusing_concurrent(method: F) -> F:
-    @wraps(method)
-    def checked(*args: Any, **kwargs: Any) -> Any:
-        if "concurrent" in kwargs:
-            raise TypeError(instead_of_concurrent("held.atomic(concurrent=...)", "Delete the argument"))
-        return method(*args, **kwargs)
-
-    return cast("F", checked)
 
 
 class Held:
@@ -73,7 +61,6 @@ class Held:
         with connections[self._using].wrap_database_errors:
             self._held.check()
 
-    @_refusing_concurrent
     @contextmanager
     def atomic(self) -> Iterator[None]:
         """Return a ``transaction.atomic(durable=True)`` that commits only if the lock is still held.

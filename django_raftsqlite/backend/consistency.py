@@ -11,7 +11,6 @@ from typing import Any, NamedTuple, overload
 from django.utils.connection import ConnectionDoesNotExist
 
 from ..core.common.decorators import F, wrapped
-from ..core.common.removed import INSTEAD_OF_REQUEST
 from ..core.common.wording import listed
 from ..core.driver.freshness import LEVELS, LOCAL, Freshness, Level, SeenState
 from ..core.node.api import NodeConfig
@@ -70,8 +69,6 @@ class reads:
     ) -> None:
         if level is None and session is not None:
             level = "session"
-        if str(level) == "request":
-            raise ValueError(f"reads({level!r}): {INSTEAD_OF_REQUEST}")
         if level not in LEVELS:
             raise ValueError(f"reads({level!r}): there is no such level; write one of {listed(LEVELS)}.")
         if max_staleness is not None:

@@ -8,7 +8,6 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.sqlite3._functions import register  # type: ignore[import-untyped]
 from django.utils.module_loading import import_string
 
-from ...core.common.removed import INSTEAD_OF_REQUEST, instead_of_concurrent
 from ...core.common.wording import kind, listed
 from ...core.driver.freshness import LEVELS, Level
 from ...core.sqlite.determinism.functions import FunctionRegistry, Registrar
@@ -66,19 +65,12 @@ def read_isolation_level(given: Given, default: str) -> str:
 
 def read_level(given: Given) -> Level:
     """Return the read level outside of any ``with reads(...)``."""
-    if given.option("reads") == "request":
-        given.problem("E007", "reads", "is 'request'.", INSTEAD_OF_REQUEST)
-        return "current"
     return given.choice("E007", "reads", LEVELS, f"Write one of {listed(LEVELS)}.") or "current"
 
 
 def read_transaction_mode(given: Given) -> str | None:
     """Return the word after BEGIN; None for none."""
     word = str(given.option("transaction_mode")).upper()
-    if word == "CONCURRENT":
-        advice = instead_of_concurrent("That mode", "Delete the option")
-        given.problem("E007", "transaction_mode", f"is {given.option('transaction_mode')!r}.", advice)
-        return None
     advice = f"Write one of {listed(TRANSACTION_MODES)}, or None."
     return given.choice("E007", "transaction_mode", TRANSACTION_MODES, advice, word)
 

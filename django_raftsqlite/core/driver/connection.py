@@ -9,7 +9,6 @@ from functools import partial
 from types import TracebackType
 from typing import Any, TypeVar
 
-from ..common.removed import instead_of_concurrent
 from ..exceptions import NotSupportedError, OperationalError, ProgrammingError
 from ..node.api import Node
 from ..sqlite import forking
@@ -43,10 +42,7 @@ os.register_at_fork(after_in_child=_after_fork)
 
 
 def _check_transaction_mode(mode: str | None) -> None:
-    word = (mode or "").upper()
-    if word == "CONCURRENT":
-        raise ValueError(instead_of_concurrent('transaction_mode="CONCURRENT"', "Delete the argument"))
-    if word not in _ISOLATION_LEVELS:
+    if (mode or "").upper() not in _ISOLATION_LEVELS:
         raise ValueError(f"transaction_mode is {mode!r}. Write 'DEFERRED', 'IMMEDIATE', 'EXCLUSIVE' or None.")
 
 

@@ -14,7 +14,6 @@ from typing import Final
 
 import apsw
 
-from ...common.removed import instead_of_concurrent
 from ...exceptions import NotSupportedError, ProgrammingError
 from ..determinism.connections import SQLiteConnection
 from ..determinism.functions import COUNTING
@@ -196,8 +195,6 @@ def private_names(connection: apsw.Connection, sql: str) -> set[str]:
 
 def _begin(connection: apsw.Connection, sql: str, verb: str) -> Classified:
     words = [token.text.upper() for token in tokens(sql) if token.text != ";"]
-    if words[1:2] == ["CONCURRENT"]:
-        raise NotSupportedError(instead_of_concurrent("BEGIN CONCURRENT", "Write BEGIN"))
     actions_of(connection, sql)  # which checks the syntax
     mode = words[1] if words[1:2] in (["IMMEDIATE"], ["EXCLUSIVE"]) else "DEFERRED"
     return Classified(Kind.BEGIN, verb, begin_mode=mode)
