@@ -205,76 +205,13 @@ wagtail-trip: $(INSTALLED)  ## A Wagtail site goes from PostgreSQL to three node
 
 ##@ Benchmarks
 
-bench: $(INSTALLED)  ## A shop on three hosts that all serve, beside PostgreSQL. Needs root. MIXES=waiting,locked chooses; CHART=file.svg draws it; DQLITE=1 adds dqlite, and WHEEL=file a release.
-	$(if $(DQLITE),$(BIN)/python -m pip install --quiet dqlite-dbapi==0.8.0)
-	$(BIN)/python -m benchmarks.site $(if $(DQLITE),--dqlite) $(if $(WHEEL),--wheel $(WHEEL)) $(if $(MIXES),--mixes $(MIXES)) $(if $(CHART),--chart $(CHART))
+# These serve the requests of Oscar and Wagtail, which the tests' environment lacks.
+REAL_SITES = $(filter real endurance kills,$(NAME))$(filter --real,$(ARGS))
 
-bench-crowds: $(INSTALLED)  ## Hundreds of visitors at once, beside PostgreSQL, and two minutes of overload: PART=crowds or overload, ONLY="one row" SIZES="30 120 360".
-	$(BIN)/python -m benchmarks.crowds $(PART) $(if $(ONLY),--only '$(ONLY)') $(if $(SIZES),--sizes $(SIZES))
-
-bench-real: $(INSTALLED)  ## Requests of Oscar, Wagtail and the admin: on one node beside sqlite3, then on three hosts beside PostgreSQL. Needs root. WHEEL=file adds a release.
-	$(BIN)/python -m pip install --quiet -c constraints.txt -r benchmarks/real/requirements.txt
-	$(BIN)/python -m benchmarks.real $(if $(WHEEL),--wheel $(WHEEL))
-	$(BIN)/python -m benchmarks.site --real --round-trips 0.5 --seconds 6 --idle 0 $(if $(WHEEL),--wheel $(WHEEL))
-
-bench-endurance: $(INSTALLED)  ## Memory, files, threads and disk of three machines under raft serve, with real requests: MINUTES=60.
-	$(BIN)/python -m pip install --quiet -c constraints.txt -r benchmarks/real/requirements.txt
-	$(BIN)/python -m benchmarks.endurance --minutes $(or $(MINUTES),60)
-
-bench-wide: $(INSTALLED)  ## Everyday calls, small and large, beside PostgreSQL with two standbys: ONLY=bulk. WHEEL=file adds a release.
-	$(BIN)/python -m benchmarks.wide $(if $(ONLY),--only '$(ONLY)') $(if $(WHEEL),--wheel $(WHEEL))
-
-bench-orm: $(INSTALLED)  ## Single ORM calls on the same databases; then cache and notices, beside Redis.
-	$(BIN)/python -m benchmarks.orm
-	$(BIN)/python -m benchmarks.cache
-	$(BIN)/python -m benchmarks.notices
-
-bench-queries: $(INSTALLED)  ## Lookups and aggregates with "compatibility": "postgresql" on ROWS=200000, beside PostgreSQL.
-	$(BIN)/python -m benchmarks.queries --rows $(or $(ROWS),200000)
-
-bench-snapshots: $(INSTALLED)  ## A node that was away catches up under load: MEBIBYTES=1024 TRANSACTIONS=200000.
-	$(BIN)/python -m benchmarks.snapshots --mebibytes $(or $(MEBIBYTES),1024) --transactions $(or $(TRANSACTIONS),200000)
-
-bench-rewrites: $(INSTALLED)  ## Peak memory of a node while a whole table is rewritten: MEBIBYTES="100 1024".
-	$(BIN)/python -m benchmarks.rewrites --mebibytes $(or $(MEBIBYTES),100 1024)
-
-bench-migrations: $(INSTALLED)  ## The longest pause of writers during migrations, with table rebuilds and in place: ROWS=1000000.
-	$(BIN)/python -m benchmarks.migrations --rows $(or $(ROWS),1000000)
-
-bench-processor: $(INSTALLED)  ## Processor time of all nodes for each write.
-	$(BIN)/python -m benchmarks.processor
-
-bench-starts: $(INSTALLED)  ## How long a node takes to start: MEBIBYTES=1024 ENTRIES=1000000 behind it, and with nothing.
-	$(BIN)/python -m benchmarks.starts --mebibytes $(or $(MEBIBYTES),1024) --entries $(or $(ENTRIES),1000000)
-
-bench-memory: $(INSTALLED)  ## Resident memory of three nodes over OPERATIONS=200000, and whether its second half is flat; TRACE=1 names what grows.
-	$(BIN)/python -m benchmarks.memory --operations $(or $(OPERATIONS),200000) $(if $(TRACE),--trace)
-
-bench-distance: $(INSTALLED)  ## Latency of writes with a round trip of 80 ms to one member, with and without a priority.
-	$(BIN)/python -m benchmarks.distance
-
-bench-failover: $(INSTALLED)  ## The pause of writes after the leader is killed, and after it goes silent: SETUP=sqlite.
-	$(BIN)/python -m benchmarks.failover $(if $(SETUP),--setup $(SETUP))
-
-bench-sqlite-move: $(INSTALLED)  ## The rate of orders while one member has another SQLite, beside the usual rate.
-	$(BIN)/python -m benchmarks.sqlite_move
-
-bench-round-trips: $(INSTALLED)  ## The network round trips of each kind of write, on the leader and on a follower: SETUP=sqlite.
-	$(BIN)/python -m benchmarks.round_trips $(if $(SETUP),--setup $(SETUP))
-
-bench-backups: $(INSTALLED)  ## Peak memory of a backup and of its restore: MEBIBYTES="200 2048" STORE="s3 google azure".
-	$(BIN)/python -W ignore -m benchmarks.backups --mebibytes $(or $(MEBIBYTES),200 2048) --store $(or $(STORE),s3)
-
-GROWN = --customers $(or $(CUSTOMERS),50000) $(if $(ONLY),--only '$(ONLY)') $(if $(KEEP),--keep $(KEEP)) $(if $(filter 0,$(LOCALE)),--no-locale)
-
-bench-grown: $(INSTALLED)  ## A grown shop's pages, searches and reports, beside PostgreSQL: CUSTOMERS=50000 ONLY="page:|admin:" KEEP=folder LOCALE=0 BESIDE=1 TIMES=10.
-	$(BIN)/python -m benchmarks.grown.pages $(GROWN) $(if $(BESIDE),--beside) $(if $(TIMES),--times $(TIMES))
-
-bench-chores: $(INSTALLED)  ## How long the grown shop's visitors wait during bulk writes and long jobs: CUSTOMERS=50000 ONLY=job: KEEP=folder LOCALE=0 SAVES="10000 100000". WHEEL=file adds a release.
-	$(BIN)/python -m benchmarks.grown.chores $(GROWN) $(if $(WHEEL),--wheel $(WHEEL)) $(if $(SAVES),--saves $(SAVES))
-
-bench-copy: $(INSTALLED)  ## Time and memory of raft copy from and to PostgreSQL, beside dumpdata and loaddata: ROWS=1000000.
-	$(BIN)/python -m benchmarks.copying --rows $(or $(ROWS),1000000)
+bench: $(INSTALLED)  ## One benchmark, by its folder in benchmarks/: NAME=wide ARGS="--only bulk". ARGS=--help describes it. The default is NAME=site, which needs root.
+	$(if $(REAL_SITES),$(BIN)/python -m pip install --quiet -c constraints.txt -r benchmarks/real/requirements.txt)
+	$(if $(filter --dqlite,$(ARGS)),$(BIN)/python -m pip install --quiet dqlite-dbapi==0.8.0)
+	$(BIN)/python -m benchmarks.$(or $(NAME),site) $(ARGS)
 
 ##@ Maintenance
 

@@ -1,4 +1,4 @@
-"""How long the grown shop's visitors wait during a chore, on three nodes and on PostgreSQL: ``make bench-chores``.
+"""How long the grown shop's visitors wait during a chore, on three nodes and on PostgreSQL.
 
 Each side works on a copy of the data. The chore runs on the first node, and the visitors on the other two. They
 change only categories, which no chore touches. A chore stalls the site if anything fails, if a read waits for more

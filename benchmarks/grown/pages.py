@@ -1,4 +1,4 @@
-"""The grown shop's pages, searches and reports on one node, beside PostgreSQL: ``make bench-grown``.
+"""The grown shop's pages, searches and reports on one node, beside PostgreSQL.
 
 A time is the best of up to seven ORM calls in a warm process. A case is slow if it takes more than three times
 PostgreSQL's time plus 2 ms. The exit status is 1 if a case is slow, or answers differently.

@@ -1,7 +1,6 @@
 """What a write costs: processor time of all nodes together, for each of their transactions.
 
-And what part of a transfer it is that its changes are recorded when it runs, and compared when it is applied: `make
-bench-orm` tells that, too.
+It also shows which share of a transfer goes into recording its changes when it runs, and comparing them at apply.
 
 ``python -m benchmarks.processor [--seconds 3] [--rounds 5] [--clients 1 16] [--only transfer]``
 
