@@ -40,6 +40,7 @@ class GroupCommit:
         self._lease_queue = lease_queue
         self._mutex = threading.Lock()
         self._held: list[PendingRequest] = []
+        # When the buffer is due, in monotonic seconds. Each new COMMIT moves _until on, but never beyond _latest.
         self._until = self._latest = 0.0
 
     def send(self, attempt: PendingRequest, sent: Callable[[], None]) -> None:
@@ -94,6 +95,9 @@ class GroupCommit:
             self._leave()
 
     def _leave(self) -> None:
+        """Hand the buffered COMMITs to the loop thread, which sends them. The caller must hold the mutex."""
         if self._held:
             self._driver.leave(self._leader_client.submit, *self._held)
-            self._held = []  # after an interruption, a COMMIT is rather sent twice than never
+            # Empty the buffer last. If a signal handler raises in between, the COMMITs are handed over twice, which
+            # is harmless. In the other order they would be lost.
+            self._held = []

@@ -40,7 +40,8 @@ from .sequencer import LOCK_TICK, Lease, QueuedItem, Refusal, Sequencer
 
 IDLE_VERSIONS = 10_000
 IDLE_MILLISECONDS = 3_600_000
-"""The origin of a killed process is forgotten when it has been idle for this long, and for IDLE_VERSIONS commits."""
+"""The cluster forgets an origin once both IDLE_MILLISECONDS (an hour) and IDLE_VERSIONS commits have passed since the
+origin's last request. This removes the origins of killed processes, which could not close their own."""
 PARTS_IDLE_MILLISECONDS = 300_000
 """The parts of an unfinished large transaction are deleted this long after the last one arrived."""
 SENDING_SECONDS = 1.0  # the longest gap between two parts of a large transaction that is still being sent
@@ -62,11 +63,13 @@ def _protocol_item(protocol: int) -> Item:
 class Leader:
     """The component that orders writes and grants the write lease while this node leads, and is idle otherwise.
 
-    A new leader does not know which node holds the lease. Until the members have resent their claims and pending
-    requests, only its COMMITs enter the log, and no lease or row lock is granted. Otherwise the rows that a
-    transaction has read under the lease could change. The wait is short, because safety does not depend on it.
+    A new leader does not know which node holds the lease. So it waits until the members have resent their claims and
+    pending requests. Meanwhile it proposes COMMITs, but no autocommit writes, and grants no lease or row lock.
+    Otherwise the rows that a transaction has read under the lease could change. The wait ends after RECLAIM_SECONDS
+    at the latest, because safety does not depend on it.
 
-    In a new cluster, or with an older release's data, it proposes and grants nothing before :meth:`begin_protocol`.
+    In a new cluster, or with an older release's data, the leader proposes and grants nothing before
+    :meth:`begin_protocol` has put a current protocol version into the log.
 
     - ``view`` is kept up to date by :class:`~.leader_client.LeaderClient`.
     - ``answer(member, message)`` sends a message to a member, which may be this one.
@@ -100,12 +103,16 @@ class Leader:
         self._deadline_clock = deadline_clock
         self._log_time = log_time
         self._raft = raft
+        # The request ids in each proposed entry that is not committed yet, by log index. While there is such an
+        # entry, new writes stay queued, and later share the next entry.
         self._in_flight: dict[int, list[bytes]] = {}
-        self._time = 0
-        self._sending: tuple[bytes, float, float] | None = None  # lease id, times of the first and latest part
-        self._awaited_members: set[str] = set()
-        self._wait_until = 0.0
-        self._revokes = lease_timeout is not None
+        self._time = 0  # the log time of the last entry proposed here, in milliseconds; it never decreases
+        # For a large transaction that is arriving in parts: its lease's id, and the monotonic times of the first and
+        # the latest part.
+        self._sending: tuple[bytes, float, float] | None = None
+        self._awaited_members: set[str] = set()  # the members that have yet to resend their claims and requests
+        self._wait_until = 0.0  # when the leader stops waiting for them, in monotonic seconds
+        self._revokes = lease_timeout is not None  # whether a silent holder loses the lease
         self._responsiveness = Responsiveness(raft)
         self.sequencer = Sequencer()
         self.row_locks = LeaderLocks(raft, self.sequencer, answer, hint_file, applied_lineage)
@@ -113,8 +120,9 @@ class Leader:
         self.stopped = self.hurries = False
         self._health = health
         self.disk_space_refusal: Callable[[Item, Mapping[bytes, int], int], str | None] = lambda *_: None
-        self._arrived = False
-        self._lease_requests: dict[str, int] = {}  # for each member, the barrier that asks for a read lease
+        self._arrived = False  # whether a request was queued since the last dispatch()
+        # For each member, the number of its latest read barrier that asked for a read lease.
+        self._lease_requests: dict[str, int] = {}
         self._confirm_protocol: Callable[[], bool] = lambda: True
         self._first_protocol_term = 0  # the term in which this node has proposed its first protocol
 
@@ -186,6 +194,11 @@ class Leader:
                 self._on_part(holder.id)
 
     def _lags(self, claim: Lease) -> bool:
+        """Return whether the grant of the lease to ``claim`` must be postponed.
+
+        Either the claiming node lags behind the log, or transactions with row locks, which had to wait for the
+        previous holder, are getting a moment to finish.
+        """
         return self.row_locks.manager.is_catching_up or self._responsiveness.lags(claim, monotonic())
 
     def _blocked(self) -> str | None:
@@ -250,12 +263,19 @@ class Leader:
 
     @property
     def is_new(self) -> bool:
-        """Whether the time in which the members must answer a new leader is still running."""
+        """Whether the leader may still wait for members to resend their requests.
+
+        That is so for RECLAIM_SECONDS after its election, and again after the lease's holder has disconnected.
+        """
         return monotonic() < self._wait_until
 
     @property
     def needs_protocol(self) -> bool:
-        """Whether the next entry would be applied under a protocol that this release only replays."""
+        """Whether :meth:`begin_protocol` must come before any other entry.
+
+        This is so while the cluster uses a protocol version below OLDEST, whose entries this release can replay but
+        does not write.
+        """
         return self._protocol_used() < OLDEST and self._first_protocol_term != self.view.term
 
     def begin_protocol(self, protocol: int) -> bool:
@@ -269,7 +289,7 @@ class Leader:
         return True
 
     def use_sqlite(self, build: str, moving: bool) -> None:
-        """As the leader, propose a :class:`~...sqlite.tables.Reference`."""
+        """As the leader, propose to make ``build`` the reference SQLite; see :class:`~...sqlite.tables.Reference`."""
         payload: bytes = msgpack.packb([build, moving])
         self._submit(payload, Item(ItemKind.REFERENCE, payload))
 
@@ -317,6 +337,10 @@ class Leader:
         return waits
 
     def _propose(self, *, commits_alone: bool) -> None:
+        """Propose the next queued writes, unless an earlier entry is still uncommitted.
+
+        With ``commits_alone``, autocommit writes stay queued.
+        """
         while True:
             self.sequencer.pass_over(self._lags)
             self.row_locks.store_counters()
@@ -327,17 +351,20 @@ class Leader:
                 return
             batch = [write for write in batch if self._may_enter(write)]
             items = self.row_locks.judge(batch, self._raft.last_index + 1)
+            # A solo write needs an entry to itself. Any id counters that judge() has put before it get their own.
             for entry, alone in [(items[:-1], False), (items[-1:], True)] if solo else [(items, False)]:
                 if entry and not self._append(entry, batch, solo=alone):
                     return  # leadership is lost: the next view shows that, and every node resends its requests
             self._follow_lease()
 
     def _append(self, items: list[Item], batch: list[QueuedItem], *, solo: bool) -> bool:
+        """Propose one entry with ``items``, made from ``batch``. Return False if this node no longer leads."""
         self._time = max(self._time, self._log_time.now())
         wall = time.time_ns() // 1_000_000
         place = self._raft.propose(encode_entry(Entry(self._time, tuple(items), solo, wall)))
         if place is None:
             return False
+        # An item without a payload is the lock manager's placeholder, which judge() has already settled.
         self._in_flight[place[0]] = [write.request for write in batch if write.item.payload]
         self._responsiveness.proposed(place[0], monotonic())
         for source in self.view.connected if self.hurries else {write.source for write in batch}:
@@ -361,12 +388,14 @@ class Leader:
             self.sequencer.release(lease.id)
 
     def _may_enter(self, write: QueuedItem) -> bool:
+        """Return False for a switch to a protocol version that not all members support any more, and drop it."""
         if write.item.kind is not ItemKind.PROTOCOL or self._confirm_protocol():
             return True
         self.sequencer.settled(write.request)
         return False
 
     def _recall_lease(self) -> None:
+        """Tell the lease's holder that other requests wait, unless it knows, and tell the claimants who holds it."""
         holder = self.sequencer.wanted(monotonic())
         if holder is not None:
             run = holder.run(monotonic())
@@ -413,7 +442,9 @@ class Leader:
             return
         is_direct = kind is ItemKind.TRANSACTION and message["lease"] is None
         if new and is_direct and access and not access.owner and not self.row_locks.manager.admits(access):
-            self._refuse(Refusal(peer, write.request, "row locks", ""))  # which saves an entry
+            # The write may touch rows that a transaction has locked. Refusing it now saves the log entry in which
+            # LeaderLocks.judge() would record the refusal.
+            self._refuse(Refusal(peer, write.request, "row locks", ""))
             return
         if message["lease"] is None:
             self.sequencer.submit(write)
@@ -451,7 +482,8 @@ class Leader:
                 holder.reset_notices()
                 self._send_grant(holder)
             else:
-                self.sequencer.release(holder.id)  # it is queued again, until this leader may grant
+                # This leader may have been deposed, and must not grant. request_lease() below queues the claim again.
+                self.sequencer.release(holder.id)
         refusal = self.sequencer.request_lease(claim)
         if refusal is not None:
             self._refuse(refusal)
@@ -525,6 +557,9 @@ class Leader:
             self._raft.read_index(answer)
 
     def on_read_lease_returned(self, peer: str, _message: ReadLeaseReturned) -> None:
-        """Handle a member's notice that it has ended its read lease, and will not accept one that it asked for."""
+        """Handle a member's notice that it has given up its read lease.
+
+        The member would also ignore a lease that it has asked for and not yet received, so that request is dropped.
+        """
         self._lease_requests.pop(peer, None)
         self._raft.release_read_lease(peer)

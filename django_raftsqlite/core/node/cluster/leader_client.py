@@ -48,6 +48,7 @@ from .staleness import Staleness
 logger = logging.getLogger("django_raftsqlite.node")
 
 RESEND_INTERVAL_SECONDS = 1.0
+"""The time between two attempts to send what the leader has not answered, or what could not be sent."""
 
 
 class PendingItem(Latch[bool | RequestRefused]):
@@ -74,6 +75,9 @@ class LeaseClaim:
     ``held`` is set once the lease is granted, to the log index that must be applied before a transaction begins.
     ``deferred`` is set if this node returned the lease in order to catch up, to the log index that this node must
     apply before sending the claim again.
+
+    ``sent_to`` is the leader's address and the number of the session in which the claim was last sent. The claim is
+    not sent twice in one session, unless it was deferred.
     """
 
     id: bytes
@@ -125,16 +129,19 @@ class LeaderClient(NodePart):
         read_lease.renew = lambda: self.leasing_barrier(lambda _index: None)
         self._health = health
         health.on_refusal = self._refuse_pending
-        self._openings: list[PendingItem] = []
+        self._openings: list[PendingItem] = []  # sent to the leader, and not yet applied here
         self._claim: LeaseClaim | None = None
         self._unreleased: list[bytes] = []  # claims that have ended here, but that the leader may still have
+        # One barrier message is under way at a time, and its answer serves all "flying" readers. A reader that comes
+        # later waits for the next message, since that answer might miss a write committed before the reader came.
         self._waiting_barriers: list[Callable[[int | None], None]] = []
         self._flying_barriers: list[Callable[[int | None], None]] = []
         self._barrier_sent = 0.0
         # The leader may still answer a barrier of this node's previous host, so the numbers must not start again.
         self._barrier_number = int(monotonic() * 1_000_000)
-        self._barrier_session = 0
+        self._barrier_session = 0  # the value of _session when the last barrier was sent
         self._resent = 0.0
+        # Messages, with their senders, that came after this member's election but before on_view() reported it.
         self._early: list[tuple[str, Message]] = []
         self._session = 0  # incremented whenever the leader or the session to the leader changes
         self._view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
@@ -236,7 +243,10 @@ class LeaderClient(NodePart):
             self._unreleased.remove(claim)
 
     def _end_claim(self) -> None:
-        """Forget the claim, but note that its release is due. A leader that is lost for a moment keeps the claim."""
+        """Forget the claim, and remember that the leader must still be told to release it.
+
+        If this node loses touch with the leader only for a moment, the leader still has the claim afterwards.
+        """
         claim, self._claim = self._claim, None
         if claim is not None and (claim.sent_to is not None or claim.held is not None):
             self._unreleased.append(claim.id)
@@ -335,12 +345,12 @@ class LeaderClient(NodePart):
                 self._end_claim()
             self._resend()
             for claim in tuple(self._unreleased):
-                self._release_lease(claim)  # through the host, so that it overtakes no COMMIT
+                self._release_lease(claim)  # through the host's call queue, so that queued COMMITs are sent first
             if view.leader is not None:
                 self._to_leader(self.row_locks.on_leader(view.term))
         early, self._early = self._early, []
         for peer, message in early:
-            with suppress(KeyError, TypeError, ValueError):  # a malformed message must not cost the others
+            with suppress(KeyError, TypeError, ValueError):  # one malformed message must not drop the later ones
                 self._handlers[message["type"]](peer, message)
         self.leader.dispatch()
 
@@ -355,7 +365,8 @@ class LeaderClient(NodePart):
     def _handle(self, peer: str, message: ToLeader | FromLeader) -> None:
         handle = self._handlers[message["type"]]
         if "term" in message and self._view.role != "leader" and self._raft.view.role == "leader":
-            # This member was elected in the present round of the loop, and the sender would not send this again.
+            # This member was elected in the present round of the loop, and `self.leader` has not been told yet, so it
+            # would ignore the message. The sender would not repeat it. Keep the message for on_view().
             self._early.append((peer, message))
         else:
             handle(peer, message)
@@ -403,6 +414,7 @@ class LeaderClient(NodePart):
         return self._raft.send(leader, message)
 
     def _send_request(self, attempt: PendingRequest) -> None:
+        """Send a request to the leader, unless it was already sent in the present session."""
         target = (self._view.leader or "", self._session)
         if self._view.leader is None or attempt.sent_to == target:
             return
@@ -541,6 +553,8 @@ class LeaderClient(NodePart):
             self._claim = None
             self._lease.refused(subject, refused.reason, str(refused))
             return
+        # The length tells what was refused. A PendingItem has 17 bytes: its kind and its 16-byte id. A request has
+        # 24 bytes: its origin's 16-byte id and its 8-byte number.
         if len(subject) == 17:
             for opening in self._take_openings(subject[1:]):
                 opening.set(refused)

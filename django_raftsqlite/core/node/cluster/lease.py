@@ -1,4 +1,8 @@
-"""This node's queue for the write lease. The node holds the lease, and the node's transactions take turns."""
+"""This node's queue for the write lock.
+
+The leader grants the write lease to one node at a time. That node then gives the write lock to its own transactions,
+one after the other. A *claim* is the node's request for the lease, and has a random id.
+"""
 
 from __future__ import annotations
 
@@ -40,10 +44,13 @@ class WriteLockRequest(Latch[int | RequestRefused]):
 
     - ``who`` is a description for messages ("node 127.0.0.1:7101, process 4711"), and ``author`` the owner.
     - ``what`` is the first statement, and ``last`` the latest one.
-    - ``timer`` has the time limits, and knows when the transaction should yield.
+    - ``timer`` has the time limits, and knows when the transaction should yield, that is, let waiting writers pass.
     - ``gone()`` returns whether the transaction's process has ended, and may be called from any thread.
-    - ``since`` is the time when the transaction began, and ``place`` orders the queue.
-    - ``ended`` says who ended the transaction by force, and ``committing`` means that this is no longer possible.
+    - ``since`` is the time when the transaction began. ``began`` is the time when this request was made, and is set
+      again when the write lock is granted.
+    - ``place`` orders the queue. It is the time of the request, less the time that the author has already waited.
+    - ``claim`` is the id of the lease under which the write lock was granted, and is empty before the grant.
+    - ``ended`` says who ended the transaction by force. Once ``committing`` is true, nobody can end it by force.
 
     The code that runs statements on the speculative connection maintains the other attributes:
 
@@ -147,11 +154,12 @@ class LeaseHost(Protocol):
 class LeaseQueue:
     """This node's queue of transactions that wait for the write lease, in order of arrival.
 
-    Autocommit writes alternate with the transactions, so that they do not wait behind a whole crowd.
+    Autocommit writes alternate with the transactions, so that they do not wait behind a long queue of transactions.
 
-    The lease belongs to the node, and passes from one local transaction to the next without a message to the leader.
-    If no transaction waits, the node keeps the lease until another node requests it or the host releases it. When
-    other nodes wait, a run ends after the time that the leader allows. ``finished`` is the time, in monotonic
+    The lease belongs to the node, so the write lock passes from one local transaction to the next without a message
+    to the leader. If no transaction waits, the node keeps the lease until another node requests it or the host
+    releases it. When other nodes wait, the leader says for how long this node may still begin transactions, and the
+    node releases the lease once that time is over and the write lock is free. ``finished`` is the time, in monotonic
     seconds, when the write lock was last released.
 
     Invariants: there is one holder at a time; a claim exists exactly while the node holds or awaits the lease; the
@@ -175,21 +183,26 @@ class LeaseQueue:
         self._host = host
         self._held = held
         self._lease_timeout = inf if lease_timeout is None else lease_timeout
+        # All points in time are monotonic seconds.
         self._closes = inf  # when the write lock must be free, once the host is about to exit
         self._mutex = threading.Lock()
         self._waiting: deque[WriteLockRequest] = deque()
         self._holder: WriteLockRequest | None = None
-        self._autocommit_is_due = False
+        self._autocommit_is_due = False  # true if the write lock last went to a transaction
         self._claim: bytes | None = None
-        self._index: int | None = None  # set exactly while the lease is held
+        # The log index that must be applied before a transaction begins. Set exactly while the lease is held.
+        self._index: int | None = None
         self._term = 0  # the term in which the lease was granted
-        # When the run ends (monotonic seconds), if the leader has reported waiting requests. If only lock requests
-        # wait, the value is infinite, and the run ends with the last queued transaction.
+        # The time from which this node may begin no further transaction under its lease. None until the leader
+        # reports waiting requests. Infinite if only requests about cluster-wide locks wait: the lease is then
+        # released after the last queued transaction.
         self._ends: float | None = None
-        self._lock_requested = False  # whether a request about a lock, other than a renewal, waits for this lease
-        self._elsewhere: str | None = None
-        self._claimed = self._oldest_remote = inf  # when this node, and the requests behind it, joined the queue
-        self._watchers: dict[str, tuple[threading.Condition, float]] = {}  # with the end of each poll
+        self._lock_requested = False  # whether a request to take or release a cluster-wide lock waits for this lease
+        self._elsewhere: str | None = None  # the leader's description of the lease's holder, for error messages
+        # When this node made its claim, and the earliest time since which requests at the leader may have waited.
+        self._claimed = self._oldest_remote = inf
+        # For each waiting call of next_to_yield(), by watcher id: the condition that wakes it, and when it times out.
+        self._watchers: dict[str, tuple[threading.Condition, float]] = {}
         self.finished = -inf
         self._utilization = Utilization()
 
@@ -347,8 +360,8 @@ class LeaseQueue:
     def next_to_yield(self, watcher: str, seconds: float) -> str:
         """Wait until a transaction should yield, and return its id. Return "" after ``seconds``.
 
-        Only transactions that were registered with the watcher id ``watcher`` are considered. A transaction that
-        does not react is returned again.
+        A watcher is the thread that makes the idle transactions of one process yield. Only transactions that were
+        registered with the id ``watcher`` are considered. A transaction that does not react is returned again.
         """
         end = monotonic() + seconds
         with self._mutex:
@@ -374,12 +387,15 @@ class LeaseQueue:
             self._wake_watcher()
 
     def is_overdue(self, write_lock: WriteLockRequest, now: float) -> bool:
-        """Return whether an idle holder's time is over, and its process has failed to yield."""
+        """Return whether an idle holder has kept the write lock for so long that the lock may be revoked.
+
+        A transaction with a watcher gets extra time beyond its limit, in which its process can still make it yield.
+        """
         limit = write_lock.timer.limit(self._lease_timeout, self._closes)
         return now >= (write_lock.timer.revokes_at(limit) if write_lock.author.watcher else limit)
 
     def _blocking_holder(self) -> WriteLockRequest | None:
-        """Return the holder if it keeps others waiting, and tell its timer."""
+        """Return the holder if it keeps others waiting, or else None. Tell the holder's timer which is the case."""
         write_lock = self._holder
         if write_lock is None:
             return None
@@ -391,6 +407,7 @@ class LeaseQueue:
         return None
 
     def _wake_watcher(self) -> None:
+        """Wake the holder's watcher if the holder should yield before the watcher's wait would time out."""
         write_lock = self._blocking_holder()
         if write_lock is not None and write_lock.author.watcher in self._watchers:
             changed, end = self._watchers[write_lock.author.watcher]
@@ -398,6 +415,10 @@ class LeaseQueue:
                 changed.notify()
 
     def _next(self) -> None:
+        """Do what the queue's state calls for: grant the write lock, or claim or release the lease.
+
+        The caller must hold the mutex.
+        """
         if self._holder is not None:
             self._wake_watcher()
             return
@@ -414,7 +435,7 @@ class LeaseQueue:
             del self._waiting[place]
             try:
                 granted = write_lock.set(self._index)
-            except BaseException:  # an interruption of this thread must not strand another
+            except BaseException:  # a signal handler raised here; the new holder's thread must still be woken
                 write_lock.set(self._index)
                 raise
             if granted:
@@ -431,21 +452,28 @@ class LeaseQueue:
                 self._host.claim_lease(
                     self._claim, str(first), all(write_lock.nowait for write_lock in self._waiting)
                 )
-            except BaseException:  # it may not have been sent; when this thread leaves, it claims anew for the others
+            except BaseException:
+                # The claim may not have been sent, so withdraw it. When this thread then calls leave(), a new claim
+                # is made for the transactions that still wait.
                 self._return()
                 raise
         elif self._index is None and self._claim is not None and not self._waiting:
             self._return()
 
     def _next_place(self) -> int:
+        """Return the position in the queue of the request that gets the write lock next.
+
+        After a transaction, that is the oldest autocommit write, if one waits. Otherwise it is the first request.
+        """
         autocommits = (place for place, each in enumerate(self._waiting) if each.timer.timeouts.autocommit)
         place = next(autocommits, 0) if self._autocommit_is_due else 0
         self._autocommit_is_due = not self._waiting[place].timer.timeouts.autocommit
         return place
 
     def _return(self) -> None:
+        """Release the lease, or withdraw the claim if the lease was not granted yet."""
         # Always release through the loop's call queue, even on the loop thread: a COMMIT may be waiting in that
-        # queue.
+        # queue, and must reach the leader first.
         assert self._claim is not None
         claim = self._claim
         try:
@@ -478,7 +506,11 @@ class LeaseQueue:
             return True
 
     def refused(self, claim: bytes, reason: str, text: str) -> None:
-        """Handle the refusal of a claim ("locked"), or the revocation of the lease ("revoked")."""
+        """Handle the refusal of a claim ("locked"), or the revocation of the lease ("revoked").
+
+        The holder, if any, loses the write lock. After "locked", the waiting NOWAIT requests fail. If ``reason`` says
+        that this node cannot write at all, every waiting request fails. A new claim is made for those that remain.
+        """
         with self._mutex:
             if self._claim != claim:
                 return
@@ -509,7 +541,8 @@ class LeaseQueue:
                 return True
             self._ends = monotonic() + run
             if run < inf:
-                # A notice that comes with the grant is about requests that may be as old as this node's claim.
+                # If `run` is not 0, the notice came right after the grant. The other requests may then have been
+                # waiting ever since this node made its claim. Otherwise they have only just arrived.
                 self._oldest_remote = min(self._oldest_remote, self._claimed if run else monotonic())
             if self._holder is not None or self._waiting:
                 self._wake_watcher()
@@ -586,7 +619,8 @@ def take_write_lock(
         if not isinstance(granted, int):
             return granted
         index = granted
-        # In a long queue, each grant comes at the last moment, and the node must still apply the latest entry.
+        # In a long queue, the grant may come just before the caller's deadline, with the previous holder's entry
+        # still to be applied. So allow a short time for applying, even beyond the deadline.
         at_least = monotonic() + UNUSABLE_LEASE_SECONDS
         while not applied.wait(index, _at_most(grace_seconds, left, at_least)):
             if left() <= 0:

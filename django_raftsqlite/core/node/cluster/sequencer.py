@@ -20,6 +20,7 @@ from ..messages.locks import Access
 
 MAX_BATCH_ITEMS = 512
 MAX_BATCH_BYTES = 512 * 1024
+"""The limits of one log entry, in items and in bytes of payload. A single larger item gets an entry to itself."""
 
 RUN_SECONDS = 0.05
 """The time, in seconds, for which a node may begin further transactions while other requests wait for the lease."""
@@ -37,7 +38,9 @@ class QueuedItem:
 
     ``request`` is the request id, which keeps a resent copy from being queued twice. ``source`` is the address of the
     member that sent the item. ``deadline`` is the time, in seconds, at which the write is refused if still queued.
-    ``access`` is set if the item changes rows. The sequencer notes whether the write ``takes_or_releases`` a lock.
+    ``solo`` means that the item needs a log entry of its own. ``access`` is set if the item changes rows, and names
+    the row locks that no other transaction may have. ``takes_or_releases`` is set by the sequencer for a request that
+    takes or releases one of the application's cluster-wide locks, as opposed to renewing one.
     """
 
     request: bytes
@@ -58,10 +61,12 @@ class Lease:
 
     - ``who`` describes the running transaction, for messages:
       "node 127.0.0.1:7101, process 4711, for 0.2 s: UPDATE ...".
-    - ``active`` is the time when the leader last heard from the holder.
-    - ``notified`` means that the holder knows about the waiting writes or claims.
-    - ``spare`` means that the holder must release the lease once idle, for the sake of waiting lock requests.
-    - ``urged`` means that the holder knows that one of those is no renewal, and so has a caller who waits for it.
+    - ``granted`` is the time of the grant, and ``active`` the time when the leader last heard from the holder.
+    - ``notified`` means that the holder has been told that writes or other claims are waiting.
+    - ``spare`` means that the holder has been told to release the lease as soon as it is idle. Waiting requests about
+      cluster-wide locks demand no more than that.
+    - ``urged`` means that the holder has been told that such a request takes or releases a lock. Unlike a renewal,
+      that request keeps a caller waiting.
     - ``arrived`` is the claim's position in the order of arrival, and ``claimed`` the time of arrival.
     - ``held`` is set if a transaction is already running under the claim. The value is the log index from which an
       earlier leader, or this leader in an earlier session, granted the lease.
@@ -90,7 +95,10 @@ class Lease:
         return max(self.granted + RUN_SECONDS - now, 0.0) if self.notified else inf
 
     def reset_notices(self) -> None:
-        """Have the holder told again about waiting requests, because it has forgotten them with its grant."""
+        """Forget what the holder was told about waiting requests, so that the leader tells it again.
+
+        A node forgets those notices whenever it stops relying on its grant.
+        """
         self.notified = self.spare = self.urged = False
 
 
@@ -110,23 +118,24 @@ class Sequencer:
     Invariants:
 
     - While a node holds the lease, ordinary writes and other claims stay in the queue.
-    - A COMMIT never queues behind requests that wait for that COMMIT.
+    - A COMMIT goes ahead of the queued writes and claims, which may be waiting for that very COMMIT.
     - No request queues behind a node that has yet to apply the log up to the index of its lease.
     - A request id is queued or in flight at most once.
     - This leader has never put a refused request into the log.
 
-    Lock requests (:mod:`~...sqlite.replay.locks`) change nothing that a transaction sees, but every applied entry
-    interrupts the running transaction. So a lock request waits only for the running transaction, and enters the log
-    just before that transaction's COMMIT. The log therefore never advances without the waiting renewals.
+    Requests about the application's cluster-wide locks (:mod:`~...sqlite.replay.locks`, not row locks) have their own
+    queue. They change nothing that a transaction sees, but every applied entry interrupts the running transaction. So
+    such a request waits only for the running transaction, and enters the log just before that transaction's COMMIT.
+    The log therefore never advances without the waiting renewals.
 
     Owned by the loop thread.
     """
 
     def __init__(self) -> None:
-        self._queue: deque[QueuedItem | Lease] = deque()
-        self._commits: deque[QueuedItem] = deque()
-        self._locks: deque[QueuedItem] = deque()
-        self.known: dict[bytes, int] = {}  # the sizes of the requests that are queued or in flight
+        self._queue: deque[QueuedItem | Lease] = deque()  # writes without the lease, and claims on the lease
+        self._commits: deque[QueuedItem] = deque()  # what was sent under the lease; it goes before _queue
+        self._locks: deque[QueuedItem] = deque()  # requests about cluster-wide locks; they go before _commits
+        self.known: dict[bytes, int] = {}  # the payload's bytes of each queued or uncommitted request, by its id
         self._behind: list[Lease] = []  # deferred claims, whose nodes are behind the log
         self._arrivals = 0
         self.holder: Lease | None = None
