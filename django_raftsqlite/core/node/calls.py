@@ -59,15 +59,30 @@ from .telemetry.measures import Measures
 from .telemetry.metrics import end_of
 from .threads import Applied, Latch, Stopped
 
-APPLY_GRACE_SECONDS = 0.05  # the wait for a version that was seen elsewhere, before the leader is consulted
-ANSWER_GRACE_SECONDS = 0.5  # the leader refuses at the deadline, and the refusal needs a moment to arrive
-ABORT_GRACE_SECONDS = 5.0  # the extra wait for a request that the cluster is about to abort
-LAST_WRITE_LOCK_SECONDS = 0.1  # how long a transaction may keep the write lock when the host is about to exit
-LAST_COMMIT_SECONDS = 1.0  # how long that host waits for COMMITs, which others could pass if they were resent
-INTERRUPTED_COMMIT_SECONDS = 0.5  # how long an interruption waits for a COMMIT, on which others may have built
-STUCK_READ_SECONDS = 1.0  # how long a current read on a stuck node waits to learn that no member is ahead
+APPLY_GRACE_SECONDS = 0.05
+"""How long a read waits for this node to reach a version that was seen on another node, before it asks the leader."""
+ANSWER_GRACE_SECONDS = 0.5
+"""How long a caller waits beyond its deadline. The leader refuses a write at the deadline, and that must arrive."""
+ABORT_GRACE_SECONDS = 5.0
+"""How much longer a caller waits if the cluster is about to abort its request, so that it learns the outcome."""
+LAST_WRITE_LOCK_SECONDS = 0.1
+"""How long a transaction may keep the write lock once the host is about to exit, before it must yield."""
+LAST_COMMIT_SECONDS = 1.0
+"""How long an exiting host waits for the COMMITs of attached processes.
+
+A COMMIT that had to be resent through the next host could be overtaken by other writes.
+"""
+INTERRUPTED_COMMIT_SECONDS = 0.5
+"""How long a thread still waits for its COMMIT after an interruption, such as KeyboardInterrupt.
+
+Later transactions may already be running on top of that COMMIT's changes.
+"""
+STUCK_READ_SECONDS = 1.0
+"""How long a current read on a stuck node waits to learn that no other member has applied more of the log."""
 RETRY_SECONDS = 0.05
+"""The time between two checks while a caller polls for a condition."""
 STOPPED = -1
+"""Stands for a read barrier's log index if this process has stopped hosting the node."""
 NOT_SENT = "the write was not sent"
 NOT_GRANTED = "the write lock was not granted"
 NOT_LOCKED = "the leader did not grant row locks"
@@ -119,7 +134,7 @@ class Calls:
         self._slow_reads = SlowReads()
         self._reserve = Reserve(config.folder)
         self._deadline_clock = DeadlineClock(config.apply_timeout)
-        self._opening: set[bytes] = set()
+        self._opening: set[bytes] = set()  # the ids of origins and backups whose log entries callers are waiting for
         self._mutex = threading.Lock()
 
     def open_origin(self, origin: bytes, *, timeout: float) -> None:
@@ -152,6 +167,8 @@ class Calls:
         on_interruption(pending.give_up)
         if not self._driver.call(self._leader_client.lock_rows, pending):
             raise HostLost(f"process {os.getpid()} no longer hosts this node")
+        # If the leader sends a notice that the request must wait, return that notice once `patience` is over. If the
+        # leader sends nothing, give up after `timeout`. A notice does not wake this thread, which therefore polls.
         answer = pending.wait(
             lambda: ends - monotonic() if pending.notice else min(left(), max(patience, RETRY_SECONDS))
         )
@@ -162,7 +179,11 @@ class Calls:
         return self._await_floor(answer, timeout) if answer.floor else answer
 
     def _await_floor(self, grant: LockAnswer, timeout: float) -> LockAnswer:
-        """Wait until a grant's floor is applied. The grant is void if a new leader may have replaced that entry."""
+        """Wait until this node has applied the grant's floor: the last log entry that may have written its rows.
+
+        If the term has changed, a new leader may have replaced that entry. The grant is then void, and the result is
+        DEFERRED, so that the caller asks again.
+        """
         if self._applied.index < grant.floor:
             self._apply_collected()
             if not self._applied.wait_for(
@@ -173,6 +194,7 @@ class Calls:
         return grant if self._driver.term == grant.term else LockAnswer(Reply.DEFERRED, grant.number)
 
     def _await_receipts(self) -> None:
+        """Give the other members a moment to confirm that they have applied a write to the cache's database."""
         if self.view.connected:
             answer: Latch[bool] = Latch()
             self._driver.call(self._receipts.request, self._applied.index, answer.set)
@@ -211,6 +233,7 @@ class Calls:
         return outcome
 
     def _note_outcome(self, request: Request, status: Status) -> None:
+        """Tell the lock client what an outcome shows: that others have row locks, or how a COMMIT has ended."""
         client = self._leader_client.row_locks
         if status is Status.NEEDS_DRY_RUN:
             client.has_locks = True
@@ -246,6 +269,8 @@ class Calls:
             self._requests.forget(attempt)
             request.sent = attempt.sent > 0
         if isinstance(settlement, Outcome):
+            # Apply refuses a request whose origin is not registered. If only this copy was ever sent, the request
+            # was certainly not executed. An earlier copy might have run before the origin was closed.
             if settlement.status is Status.REFUSED and attempt.sent == 1:
                 raise OriginClosed
             return settlement
@@ -264,8 +289,8 @@ class Calls:
     def _refuse_if_failed_or_suspect(self) -> None:
         """Raise Unavailable for a new write if this node has failed or is suspect.
 
-        The status shows both before the loop thread refuses requests. A write that the loop sent meanwhile would be
-        left with an unknown outcome.
+        The status shows both conditions before the loop thread begins to refuse requests. If the loop sent a write in
+        that interval, the write's outcome would be unknown.
         """
         if (failure := self.failed or self._driver.failure) is not None:
             raise self._refused(RequestRefused("failed", failure))
@@ -342,7 +367,10 @@ class Calls:
             raise
 
     def abandon(self, write_lock: WriteLockRequest, how: str) -> None:
-        """End a request for the write lock, whether queued, granted or over. ``how`` is its outcome, in words."""
+        """End a request for the write lock, whether it is queued, granted or finished.
+
+        ``how`` is the transaction's outcome, in the words that operators see.
+        """
         self._arbiter.leave(write_lock)
         self._lease_queue.leave(write_lock)
         self._transactions.over(write_lock, how)
@@ -353,7 +381,8 @@ class Calls:
     def await_lock_reports(self) -> None:
         """As a new leader whose process is about to exit, let the open transactions report their row locks.
 
-        The next leader refuses the report of a transaction that has missed a term with writes.
+        If a term with writes passes without a transaction's report, the next leader refuses that report, because
+        others may have had its rows. The transaction would then fail.
         """
         row_locks = self._leader_client.leader.row_locks
         deadline = monotonic() + ROW_LOCK_EXPIRY_SECONDS
@@ -420,7 +449,8 @@ class Calls:
                 return left() if self._applier.stuck is None else min(left(), give_up - monotonic())
 
             is_current = self._visibility.wait(index, remaining)
-            self._slow_reads.observe(boottime() - began - 2 * self._driver.distance)  # distance is no defect
+            # Leave out the network delay between the members, which is no sign of a slow node.
+            self._slow_reads.observe(boottime() - began - 2 * self._driver.distance)
             return is_current
 
         self._pass_barrier(barrier, wait, timeout)
@@ -606,7 +636,9 @@ class Calls:
                 f"the node {self.config.address} did not report its status within {self.config.timeout:g} s",
                 "too slow",
             )
-        status["log_time_known"] = self._log_time.known  # read first, since the time leaps before it becomes known
+        # Read this before the time. The log time leaps just before it becomes known, so the other order could report
+        # the time from before the leap as known.
+        status["log_time_known"] = self._log_time.known
         return {**status, "log_time": self._log_time.now(), "slow_reads": self._slow_reads.slow}
 
     def figures(self) -> dict[str, Any]:
@@ -619,10 +651,11 @@ class Calls:
         self._measures.metrics.note(counts)
 
     def _require_protocol(self, timeout: float) -> None:
-        """Wait until the cluster has left the protocols that this release only replays. Raises Unavailable.
+        """Wait until the cluster uses at least the protocol version OLDEST, or raise Unavailable.
 
-        Every request needs an origin, so none is sent before that. Only a leader of 0.11.0 makes this wait, because
-        it keeps protocol 10 until it has heard from all members.
+        This release can replay entries of older versions, but cannot write them. Every request needs a registered
+        origin, so waiting here holds back all requests. The wait only occurs under a leader of release 0.11.0, which
+        keeps protocol 10 until it has heard from all members.
         """
         if not self._applied.wait_for(lambda: self._protocol.used >= OLDEST, self._serving.countdown(timeout)):
             lacking = self._call_on_loop(lambda: self._protocol.blockers(OLDEST)) or {}

@@ -80,7 +80,8 @@ class Events:
             return
         self._queue.put(event)
         if self._thread is None:
-            with self._mutex, suppress(RuntimeError):  # without a thread, the event waits for the next one
+            # If no thread can be started now, the event stays queued, and the next emit() tries again.
+            with self._mutex, suppress(RuntimeError):
                 if self._thread is None and not self._closed:
                     thread = threading.Thread(target=self._run, name=f"raftsqlite-events {self._name}", daemon=True)
                     start_thread(thread)

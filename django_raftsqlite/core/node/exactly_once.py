@@ -206,7 +206,9 @@ class RequestSender:
         session, ``lease`` may be the id of a write lease that the caller holds, so that the request does not wait for
         that lease to end. Raises the errors of Node.submit and WriteSession.commit.
 
-        A ``fenced`` request fails if its lock has expired, so no transaction may run on top of its changes.
+        ``access`` is what the request needs of the lock manager. A ``fenced`` request depends on one of the
+        application's cluster-wide locks, and fails when it is applied if that lock has expired. So no later
+        transaction may run on top of its changes before they are applied.
         """
         fenced = fenced or bool(self._fences)
         with tracing.span(tracing.COMMIT, self._config, autocommit=session is None and not access.owner):
@@ -229,7 +231,7 @@ class RequestSender:
                     outcome = self._execute(request, deadline, session)
                 except OriginClosed:  # certainly not executed, so the request may get a new id
                     self.origin.renew(request.id.origin)
-                    if access.number:
+                    if access.number:  # the COMMIT of a transaction with row locks, which that attempt has freed
                         why = "the cluster had forgotten its process, and has released its row locks"
                         raise Conflict(why) from None
                     session = None
@@ -242,7 +244,11 @@ class RequestSender:
                 return outcome
 
     def _seal(self, session: BackendSession) -> bool:
-        """Make a session free SQLite's writer before anything is sent. Return False if the host is lost."""
+        """Take the session's transaction off the speculative connection before anything is sent.
+
+        This frees SQLite's write lock, and keeps later transactions from running on top of this one's changes. Return
+        False if the host is lost.
+        """
         try:
             session.seal()
         except HostLost:
@@ -309,7 +315,7 @@ class RequestSender:
         old = self.origin.renew_if_idle()
         if old is not None:
             self._backends.call_idempotent(lambda backend, _left: backend.close_origin(old), deadline)
-        held: LeaseTimeout | None = None
+        held: LeaseTimeout | None = None  # the error of an earlier attempt, which found the write lease held
         while not self.origin.opened:
             origin = self.origin.id
 
@@ -319,7 +325,8 @@ class RequestSender:
             try:
                 self._backends.call_idempotent(open_origin, deadline)
             except LeaseTimeout as error:
-                # Another thread of this process may have sent the registration first, with an earlier deadline.
+                # The leader may have refused another thread's copy of the registration, which had an earlier
+                # deadline. So try again if this thread has time left.
                 if deadline - monotonic() < MIN_WAIT_SECONDS:
                     raise
                 held = error

@@ -69,9 +69,9 @@ class ProcessNode:
         self._ordered: ProcessNode | None = None
         self.before_close: list[Callable[[], object]] = []
         self._log_time: LogTime | None = None
-        self._follow_at = 0
+        self._follow_at = 0  # the uptime, in milliseconds, at which _log_time is next compared with the host's
         self._lease_page = PageReader(config.folder)
-        self._as_of = -inf  # everything committed before this moment is known to be applied here
+        self._as_of = -inf  # all that was committed before this boottime(), in seconds, is known to be applied here
 
     @property
     def origin(self) -> Origin:
@@ -177,8 +177,9 @@ class ProcessNode:
 
         with tracing.span(tracing.LEASE_WAIT, self.config):
             if nowait and not self.origin.opened:
-                # Opening the origin may block as long as another transaction holds the lease, which nowait must
-                # report at once. COMMIT could not open the origin either, because opening waits for the lease to end.
+                # Registering the origin waits for as long as another transaction holds the write lease, but NOWAIT
+                # must fail at once in that case. So first take the write lock and release it, as a test. The
+                # registration cannot be left to COMMIT, since it would then wait for this transaction's own lease.
                 self._backends.call_idempotent(begin, deadline).rollback()
             self.request_sender.need_origin(deadline)
             return ProcessSession(
@@ -205,12 +206,14 @@ class ProcessNode:
         self._call(lambda backend, left: backend.read_barrier(timeout=left), timeout)
 
     def await_current(self, *, timeout: float, may_lag: bool = False) -> bool:
+        # The host publishes its read lease in a page of shared memory. If that suffices, the host is not called.
         lags = not self._lease_page.is_current()
         if not lags or (may_lag and self._lease_page.is_current(may_lag=True)):
             self._backends.note("current_by_lease")
             return lags
 
         def ask(backend: Backend, left: float) -> tuple[int, float]:
+            """Return the page's key, and an upper bound of the seconds by which the host's clock is ahead."""
             before = boottime()
             key, host_time = backend.leasing_barrier(timeout=left)
             return key, host_time - before
@@ -241,7 +244,7 @@ class ProcessNode:
 
         try:
             answer = self._backends.recheck_before_read(ask(self.backend(monotonic() + timeout), timeout))
-        except HostLost:  # the wait for the next host begins only now
+        except HostLost:  # start a new timeout, since the wait for rows may have used up the first one
             answer = self._call(ask, timeout)
         return LockAnswer.decode(answer)
 
@@ -270,7 +273,7 @@ class ProcessNode:
 
     def kept_waiting(self, transaction: str, *, sent: bool) -> float:
         request = getattr(self.request_sender.latest, "request", b"") if sent else b""
-        backend = self._backends.existing  # a new host would know nothing
+        backend = self._backends.existing  # open none for this: a new host has no record of the transaction
         return 0.0 if backend is None else backend.kept_waiting(transaction, request)
 
     def claim_backup(self, name: bytes, *, timeout: float) -> None:

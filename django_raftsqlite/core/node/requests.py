@@ -83,7 +83,8 @@ class PendingRequest(Latch[Settlement]):
     ``deadline`` is in seconds on the host's DeadlineClock. ``sent`` counts how often the request went to a leader. If
     never, the request was certainly not executed. If once, a leader's refusal proves the same. If more often, an
     earlier copy may be in the log, so only applying the log reveals the outcome. The apply thread or the loop thread
-    sets the latch, whichever is first.
+    sets the latch, whichever is first. ``sent_to`` is the leader's address and the number of the session in which the
+    request was last sent, so that it is not sent twice in one session.
     """
 
     __slots__ = ("deadline", "request", "sent", "sent_to")

@@ -48,10 +48,13 @@ from .stuck import Backoff, Stuck
 logger = logging.getLogger("django_raftsqlite.node")
 
 COUNT_INTERVAL_SECONDS = 0.5
+"""The shortest time between two recounts of the file's statistics (``AppliedState.counts``) while applying."""
 RETRY_TIMEOUT_SECONDS = 5.0
+"""How long one attempt keeps repeating an entry after faults that are marked for a retry. Then the node is stuck."""
 CHECK_INTERVAL_SECONDS = 0.5
 """The idle time after which the database file is checked for writes by other programs."""
 INTERRUPT_INTERVAL_SECONDS = 0.1
+"""The time between two interruptions of the current entry, once a closing node has stopped waiting for it."""
 CLOSE_TIMEOUT_SECONDS = 20.0
 """How long a closing node waits for the current entry. Process managers kill a process after 30 seconds or more."""
 SLOW_ENTRY_SECONDS = 0.25
@@ -62,11 +65,15 @@ REASON_SHOWN = 600
 """The maximum number of characters of a stuck node's reason, which is reported to the members twice a second."""
 QUEUE_BYTES = 64 * 1024 * 1024
 QUEUE_ENTRIES = 8192
+"""The applier accepts no more entries while this many, or QUEUE_BYTES of payload, are waiting to be applied."""
 BATCH_ENTRIES = 64
 BATCH_SECONDS = 0.01
 """A batch (entries that share a SQLite transaction) is committed after this time, or after BATCH_ENTRIES entries."""
 BRIEF_BYTES = 16 * 1024
-"""The maximum total size of entries that the loop thread applies directly, to save waking the apply thread."""
+"""The maximum total size of entries that the loop thread applies itself, to save waking the apply thread.
+
+The code calls such a batch *brief*.
+"""
 BRIEF_PAUSE_ENTRIES = 32
 """The number of entries that go straight to the apply thread after the loop thread could not apply one itself."""
 Done = Callable[[Exception | None], object]
@@ -170,8 +177,9 @@ class Applier:
     is the log index of the abort proposal.
 
     Two helpers share the apply thread through :meth:`call`: ``installer`` installs other nodes' copies, and ``guard``
-    handles writes by other programs. Once the guard distrusts the file, entries are dropped until the file is
-    replaced. If this node's SQLite (``build``) is not the cluster's, each entry waits for its ``confirmation``.
+    handles writes by other programs. Once the guard distrusts the file, the applier is *halted*: it drops all entries
+    until the file is replaced. If this node's SQLite (``build``) is not the cluster's reference, each entry waits for
+    the digest with which its result is to be compared (``confirmation``).
 
     ``file_identity`` identifies the file after :meth:`close`, if the WAL was merged into the file. Any thread may
     read ``file_identity``, ``state``, ``digests``, ``applied``, ``stuck``, ``promised`` and ``closing``, and call
@@ -203,17 +211,17 @@ class Applier:
         self._reserve = reserve
         self.verdicts: Mapping[int, Verdict] = {}
         self._verdict: Verdict | None = None  # the state of the entry's abort when the current attempt began
-        self._paused_under: Verdict | None = None  # the same for the first waiting entry, when last examined
+        self._paused_under: Verdict | None = None  # the state of the first waiting entry's abort, when last examined
         self.promised = 0
         machine.begins = self._begins
         self._queue: queue.SimpleQueue[Task] = queue.SimpleQueue()
         self._working = threading.Lock()
-        self._brief_from = 0
-        self._put_off: deque[Committed] = deque()
+        self._brief_from = 0  # the lowest log index that the loop thread may try to apply itself
+        self._put_off: deque[Committed] = deque()  # entries that the apply thread has received, but not yet applied
         self.guard = FileGuard(file_listener, machine, arbiter, applier=self, halted=halted)
         self.confirmation = Confirmation(build, machine)
         self.on_publish: Callable[[], object] = lambda: None
-        self._unconfirmed = False  # the first waiting entry lacks its digest
+        self._unconfirmed = False  # whether the first waiting entry still lacks the digest that confirms it
         self.installer = Installer(listener, machine, arbiter, self.guard, applier=self)
         self._checkpoints = Checkpoints(
             machine.file,
@@ -223,15 +231,18 @@ class Applier:
             oldest_snapshot=oldest_snapshot,
             entries_wait=lambda: self.busy,
         )
-        self._collected: deque[Committed] = deque()
-        self._singly_until = attempts.index  # an entry that crashed a process is applied outside a batch
-        # Only the loop thread updates "in", and only the holder of _working updates "out", so no update is lost.
+        self._collected: deque[Committed] = deque()  # entries from put() that the loop thread has not handed over
+        # Entries up to this index are applied one at a time, outside a batch, so that a failure can be traced to its
+        # entry. At first, this is the entry at which an earlier process died, or 0. A failed batch raises it.
+        self._singly_until = attempts.index
+        # The totals of all entries that were queued ("in"), and that were applied or dropped ("out"). Only the loop
+        # thread updates "in", and only the holder of _working updates "out", so no update is lost.
         self._bytes_in = self._entries_in = 0
         self._bytes_out = self._entries_out = 0
         self.closing = False
-        self._maintaining = True
+        self._maintaining = True  # false once the upkeep of the file and its WAL was given up after an error
         self._counted = monotonic()
-        self._present: tuple[int, float] | None = None
+        self._present: tuple[int, float] | None = None  # the index of the entry being applied, and when that began
         self._backoff = Backoff()
         self._heap = HeapTrimmer()
         self.stuck: Stuck | None = None
@@ -277,6 +288,7 @@ class Applier:
         self.hand_over()
 
     def _apply_briefly(self) -> None:
+        """Apply the collected entries on the loop thread, if they are small and nothing else needs to come first."""
         entries = self._collected
         if (
             self._entries_in - self._entries_out == len(entries)  # no earlier entry waits
@@ -454,6 +466,7 @@ class Applier:
             self._attempts.close()
 
     def _begins(self, position: int) -> None:
+        """Record which request of the current entry is about to run, so that a crash can be traced to it."""
         assert self._present is not None
         self._attempts.begin(self._present[0], position)
 
@@ -515,6 +528,8 @@ class Applier:
         applied = self._machine.applied_index
         known = self._machine.last_abort
         for index, verdict in verdicts.items():
+            # This node has applied the entry (`index`), but the record that aborts its request (`each.index`) is
+            # neither applied yet nor known to the file. So the entry was applied with that request.
             if not self.guard.halted and any(index <= applied < each.index > known for each in verdict.carried):
                 self.guard.distrust(Distrust(f"it has applied a request of log entry {index} that was aborted"))
 
@@ -616,7 +631,8 @@ class Applier:
             self._clear_stuck()
 
     def _note_failure(self, index: int, error: Exception) -> None:
-        if isinstance(error, RequestFault):  # finding the cause may have overwritten the record of the request
+        if isinstance(error, RequestFault):
+            # The search for the error's cause may have run other requests. Record again which one has failed.
             self._attempts.begin(index, error.work.position)
         self._attempts.failed()
         if isinstance(error, RequestFault) and error.cause is Cause.NO_ROOM:
@@ -796,6 +812,7 @@ class Applier:
         self.on_publish()
 
     def _until_it_works(self, index: int, term: int, payload: bytes, aborts: Mapping[int, Abort]) -> Outcomes:
+        """Apply one entry, and repeat it for up to RETRY_TIMEOUT_SECONDS while its fault is marked for a retry."""
         apply = partial(self._machine.apply, aborts=aborts) if aborts else self._machine.apply
         give_up = monotonic() + RETRY_TIMEOUT_SECONDS
         while True:

@@ -19,6 +19,7 @@ from .speculation import WriterArbiter
 
 SQLITE_CONSTRAINT_FOREIGNKEY = 787
 
+# How an outcome of COMMIT is reported to operators. Every other status means that the transaction was rolled back.
 _ENDS = {Status.DONE: COMMITTED, Status.REFUSED: UNKNOWN}
 
 
@@ -59,9 +60,11 @@ class LocalSession:
         self._lease_queue = lease_queue
         self._write_lock = write_lock
         self._pragmas = pragmas
+        # After seal(), the transaction has left the speculative connection before its COMMIT, and _seen keeps the
+        # digest of the changes that it made there.
         self._sealed = False
         self._seen: SeenChanges | None = None
-        self._over = False
+        self._over = False  # whether the transaction was rolled back, or its COMMIT has begun
         self._in_transaction = True
         self.claim = write_lock.claim
         self.meets_locks = write_lock.meets_locks
