@@ -1,8 +1,7 @@
 """Consensus: one ordered log of opaque entries, which a majority of the members store on disk.
 
 pysyncobj counts votes and commits, inside a wrapper that corrects its known faults (docs/design/consensus.md).
-tests/cluster/README.md lists the faults, which docstrings cite as "audit R2" and so on. The node uses
-:class:`~.driver.RaftDriver`.
+The node uses :class:`~.driver.RaftDriver`.
 
 The modules in each item of this list may import only from the items above:
 

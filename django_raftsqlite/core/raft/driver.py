@@ -93,7 +93,7 @@ class RaftDriver:
         self._applied = applied
         self._applied_term = applied_term
         self._facts = Facts(facts or {}, {FACT: lambda: "" if self._log is None else marks(self._log)})
-        self._supported = config.protocols[0]
+        self._supported = config.protocols[0]  # the lowest protocol version that a peer must support
         self.ran_short = False
         """Whether the member has failed for lack of memory or open files, so that a new start may succeed."""
         self._thread = LoopThread(f"raftsqlite {name or config.address}", self)
@@ -101,19 +101,21 @@ class RaftDriver:
         self._replica: Replica | None = None
         self._transport: Transport | None = None
         self._timer: asyncio.TimerHandle | None = None
+        # In the loop's time: when the next tick is due, and when the loop was last found to have stalled.
         self._due = 0.0
         self._stalled = -inf
         self._delivery = Delivery(listener)
+        # Whether settle() must run, whether it is running, and whether a timer for delayed messages is set.
         self._settle_wanted = self._settling = self._lingers = False
         self._stopping = False
-        self._truncate_at = 0
+        self._truncate_at = 0  # the index at which the log should begin; the ticks truncate it up to there
         self.distance = 0.0
-        self._failed: RaftView | None = None
+        self._failed: RaftView | None = None  # the final view, once the member has failed
         self.mismatch: str | None = None
         self.removed: str | None = None
-        self._followed: object = None
+        self._followed: object = None  # the members and contacts of which the transport was last told
         self._closing_transport: asyncio.Task[None] | None = None
-        self._announced_view: tuple[Any, ...] | None = None
+        self._announced_view: tuple[Any, ...] | None = None  # a summary of the view that the listener last received
         self._changed = asyncio.Event()
 
     # Any thread
@@ -176,7 +178,7 @@ class RaftDriver:
 
     @property
     def last_index(self) -> int:
-        """The index of the log's last entry, as in :attr:`view`, which takes much longer."""
+        """The index of the log's last entry. :attr:`view` has it too, but takes much longer to build."""
         assert self._log is not None
         return self._log.last_index if self._failed is None else self._failed.last_index
 
@@ -614,7 +616,8 @@ class RaftDriver:
         replica = self._running
         if self._gate is None or replica is None or replica.log.fault is not None or replica.admission.begins:
             return None
-        # A node without entries dials the addresses in its settings. Only one with entries dials its members.
+        # Has the peer dialled because its cluster counts this node as a member? A node without entries merely dials
+        # the addresses in its settings. Only a node with entries dials the members that its log lists.
         dials_members = committed(hello.facts.get(FACT, ""))[0] > 1 or REPLACES in hello.facts
         has_members = bool(replica.members.index)
         return self._gate.reason_to_yield(replica.log, hello) if dials_members and has_members else None
@@ -716,7 +719,9 @@ class RaftDriver:
     # Events (transport.Receiver)
 
     def on_connected(self, peer: str, member_id: bytes, same_cluster: bool) -> None:
-        self._settle_if_wanted()  # The listener must see the end of a replaced session, to resend what that lost.
+        # If this session replaces another, the listener must first see the old one end. Only then does it resend the
+        # messages that were lost with that session.
+        self._settle_if_wanted()
         self._handle(lambda replica: replica.connected(peer, member_id, same_cluster=same_cluster))
 
     def on_disconnected(self, peer: str) -> None:
@@ -743,6 +748,7 @@ class RaftDriver:
         return result
 
     def _with_replica(self, step: Callable[[Replica], T]) -> T | None:
+        """Call ``step(replica)``, and have the next :meth:`settle` check for a change of role, term or peers."""
         if self._replica is not None:
             self._replica.eventful = True
         return self._routinely(step)
@@ -807,7 +813,7 @@ class RaftDriver:
     def _allow_for_stall(self) -> None:
         """Notify the replica if the loop has stalled, so that the stall is not mistaken for silent peers.
 
-        This must happen before any timeout is evaluated (audit R15).
+        This must happen before any timeout is evaluated, because the peers' heartbeats may be waiting unread.
         """
         now = self.loop.time()
         stalled = now - self._due
@@ -858,6 +864,7 @@ class RaftDriver:
                 self.loop.call_soon(self._settle_if_wanted)
 
     def _send_what_is_due(self, replica: Replica) -> None:
+        """As the leader, send the messages that are due, and set a timer for any that may still be delayed."""
         left = replica.announce()
         if left < inf and not self._lingers:
             self._lingers = True
@@ -878,13 +885,16 @@ class RaftDriver:
             self._listener.on_removed(self.removed)
 
     def _expect(self) -> None:
+        """Tell the thread whether a follower's acknowledgement will soon wake the loop; see :meth:`leave`."""
         replica = self._running
         self._thread.expect(replica is not None and replica.awaits_acknowledgement)
 
     def _deliver(self) -> None:
         delivery = self._delivery
         if delivery.commits:
-            self._run_calls()  # Newly queued calls can join the work that waited for these commits.
+            # Run the queued calls first. A write that they submit can then share the entry that is proposed when
+            # these commits are delivered.
+            self._run_calls()
             try:
                 if (problem := delivery.deliver_entries()) is not None:
                     self.fail(problem)
@@ -898,6 +908,7 @@ class RaftDriver:
         delivery.deliver_answers()
 
     def _announce(self) -> None:
+        """Pass the view to the listener if it has changed since the last time."""
         if self._stopping:
             return
         assert self._replica is not None

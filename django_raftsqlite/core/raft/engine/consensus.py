@@ -50,7 +50,7 @@ def payload_of(command: bytes) -> bytes:
 
 
 APPLY_PER_TICK = 2048
-"""The most entries passed to the state machine in one tick, so that a backlog delays no heartbeat (audit R15)."""
+"""The most entries passed to the state machine in one tick, so that a backlog delays no heartbeat."""
 
 
 _INSTALLING = "installing"
@@ -93,16 +93,15 @@ class Consensus(SyncObj):  # type: ignore[misc]
     """One member's elections, replication and commit counting.
 
     pysyncobj provides the handlers of votes and append_entries, the election timer, the counting of the commit index
-    and the step-down of a leader without a quorum. This class replaces the rest (the codes refer to
-    tests/cluster/README.md):
+    and the step-down of a leader without a quorum. This class replaces the rest:
 
-    - the log
-    - sending: a lagging peer is not flooded (R17, R18, R20)
-    - applying: each entry is passed to ``on_commit`` once, in order, with index and term, from ``applied + 1`` on,
-      and nothing is unpickled (A1 to A4, T2)
-    - the command queue, forwarding and compaction, which do not exist here (A5 to A9, S-3)
-    - the members: the newest configuration in the log counts (M1, M2), not the list given to pysyncobj's constructor
-    - committing: an entry also waits for the ``holders`` of read leases
+    - The log is a :class:`RaftLog` on disk.
+    - Sending has flow control, so that a lagging peer is not flooded. An entry is never split into pieces.
+    - Applying passes each entry to ``on_commit`` once, in order, with index and term, from ``applied + 1`` on.
+      Entries are plain bytes, and nothing is unpickled.
+    - pysyncobj's command queue, its forwarding of commands to the leader, and its log compaction are turned off.
+    - The members are those of the newest configuration in the log, not the list given to pysyncobj's constructor.
+    - An entry is committed only when the ``holders`` of read leases have stored it too, besides a majority.
 
     ``on_commit(index, term, payload)``
         Receives every index; the payload is empty for Raft's internal entries. The callback must not raise. After an
@@ -120,7 +119,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         The longest delay of non-urgent messages; see :class:`~.progress.Pace`.
 
     Only one thread uses an instance. Invariants: ``applied <= commit_index <= last_index``; this member counts toward
-    a commit only for entries on its disk, because the caller syncs the log before every tick (R10).
+    a commit only for entries on its disk, because the caller syncs the log before every tick.
     """
 
     def __init__(
@@ -149,7 +148,8 @@ class Consensus(SyncObj):  # type: ignore[misc]
         self.holders = Holders(self._match_of)
         self._outbox = outbox
         self._outlet = Outlet(outbox)
-        # With batching on, pysyncobj's constructor creates no pipe (audit A9). Batching is turned off below.
+        # With batching on, pysyncobj's constructor creates no pipe for its command queue, which is not used here.
+        # Batching is turned off after the constructor.
         least = config.election_timeout
         conf = SyncObjConf(
             autoTick=False,
@@ -210,7 +210,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         self._SyncObj__raftCurrentTerm = max(log.getCurrentTerm(), log[-1][2])
         self._SyncObj__votedForNodeId = log.getVotedForNodeId()
         # Applied entries are committed, and so is entry 1, which is the same on all members. Any higher commit index
-        # must come from a leader (audit R11).
+        # must come from a leader: a stored one might be ahead of what the log has kept.
         self._SyncObj__raftCommitIndex = max(1, applied)
         self._SyncObj__raftLastApplied = applied
 
@@ -351,7 +351,10 @@ class Consensus(SyncObj):  # type: ignore[misc]
         return heard | {self._address}
 
     def commit_may_advance(self) -> bool:
-        """Return whether this member leads, and a majority and all holders have stored the next entry to commit."""
+        """Return whether this member leads, and the next entry to commit is stored widely enough.
+
+        A majority of the voters must have it on disk, and so must every holder of a read lease.
+        """
         stored = self._majority_is_ahead()
         return self.holders.permit(self.commit_index + 1 if stored else 0) and stored
 
@@ -428,7 +431,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         """Append a configuration and return the entry's (index, term); return None if this member does not lead.
 
         The configuration takes effect at once. The caller must ensure that the previous configuration and an entry of
-        the current term are committed (audit M1, M3).
+        the current term are committed. Otherwise two configurations could have majorities that do not overlap.
         """
         return self._append(CONFIGURATION + members.encode()) if self.is_leader else None
 
@@ -482,7 +485,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         return soonest
 
     def _due(self, peer: str, *, entries: bool) -> float:
-        """Return the time of the next message to ``peer``. A read lease's holder gets all messages at once."""
+        """Return when the next message to ``peer`` is due. Messages to a read lease's holder are never delayed."""
         due = self._pace.due(peer, self._progress[peer], entries=entries)
         return -inf if due > -inf and self.holders.holds(self.members.by_address[peer]) else due
 
@@ -532,7 +535,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         """Advance the log and the commit index to an installed snapshot that ends at ``index`` and ``term``.
 
         The snapshot must already be on disk. If the log lacks that entry, the log is replaced by one that begins
-        there (audit R4, R6). Raises LogFault if the snapshot contradicts a committed entry.
+        there. Raises LogFault if the snapshot contradicts a committed entry.
         """
         log = self.log
         held = log.term_at(index)
@@ -627,13 +630,14 @@ class Consensus(SyncObj):  # type: ignore[misc]
         heard.update((self._node(peer), now) for peer in self._progress)
         if _PHANTOM_VOTER in heard:
             heard[_PHANTOM_VOTER] = float("-inf")
-        # A cluster of one advances the commit index later in this same tick (audit R22).
+        # A cluster of one commits the new term's first entry later in this same tick, so it must be on disk by then.
         self.log.sync()
 
     def _SyncObj__getEntries(self, start: int, count: int | None = None) -> Any:  # noqa: N802, RUF100
-        """Return entries of the log, but hide from the count of commits any entry that a holder lacks.
+        """Return entries of the log, but keep pysyncobj from committing one that a read lease's holder lacks.
 
-        Only that count asks for a single entry, and it commits no entry that it cannot read.
+        pysyncobj asks for a single entry only while it advances the commit index, and it commits no entry that it
+        cannot read. So an empty result holds that commit back.
         """
         if count == 1 and self.holders.lacking(start):
             return []
@@ -717,7 +721,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
             if self.apply_fault is not None or not self._accepts_entries():
                 break
             command, _, term = self.log.entry(index)
-            # Advance first, so that no failure can cause a second delivery of the entry (audit A2).
+            # Advance first, so that no failure can cause a second delivery of the entry.
             self._SyncObj__raftLastApplied = index
             self._SyncObj__doApplyCommand(index, term, command)
         return False
@@ -732,10 +736,10 @@ class Consensus(SyncObj):  # type: ignore[misc]
             logger.exception("log entry %d could not be delivered, so delivery has stopped", index)
 
     def _SyncObj__tryLogCompaction(self) -> None:  # noqa: N802, RUF100
-        """Do nothing, so that pysyncobj neither compacts the log nor forks (audit S-2, S-3)."""
+        """Do nothing, so that pysyncobj neither compacts the log nor forks to write a dump."""
 
     def _checkCommandsToApply(self) -> None:  # noqa: N802, RUF100
-        """Do nothing: there is no command queue (audit A8)."""
+        """Do nothing: there is no command queue."""
 
     def _applyCommand(self, *_: object) -> None:  # noqa: N802, RUF100
         raise NotImplementedError("commands are appended with append(), never queued or forwarded (audit A5, A9)")

@@ -98,7 +98,7 @@ REQUESTS = frozenset(kind for kind, fields in _FIELDS.items() if "seq" in fields
 ADMISSION = frozenset({"join", "join_reply", "not_member"})
 """The message types about membership: the only ones exchanged with a node that may belong to another cluster."""
 PROMISES = frozenset({"next_node_idx", "request_vote", "response_vote"})
-"""The message types that may be sent only after all of the member's log writes are on disk (audit R10)."""
+"""The message types that may be sent only after all of the member's log writes are on disk."""
 
 
 def validated(message: Mapping[str, Any]) -> Message:
@@ -106,7 +106,7 @@ def validated(message: Mapping[str, Any]) -> Message:
 
     Raises ProtocolViolation unless the type is known and the message has exactly that type's fields, with the right
     types and sizes. This keeps a peer from triggering pysyncobj's unused features, for example with a ``serialized``
-    or ``transmission`` field or an ``apply_command`` message (audit R1, R17, A6, T2).
+    or ``transmission`` field or an ``apply_command`` message.
     """
     kind = message.get("type")
     fields = _FIELDS.get(kind) if isinstance(kind, str) else None
@@ -170,7 +170,7 @@ class Filter:
             case "next_node_idx":
                 return self._next_node_idx(peer, message, state)
             case "request_vote":
-                # Leader stickiness (Raft thesis 4.2.3; audit R14), unless the leader requested the election.
+                # Leader stickiness (Raft thesis 4.2.3), unless the leader requested the election.
                 return None if state.leader_alive and not message["transfer"] else message
             case "response_vote":
                 return self._response_vote(peer, message, state)
@@ -183,14 +183,14 @@ class Filter:
         if message["term"] == state.term and (state.is_leader or state.leader not in (None, peer)):
             raise ProtocolViolation(f"append_entries: a second leader in term {state.term}")
         message = _without_what_is_held(message, state)
-        # Commit only entries that this message has verified against the leader's log (audit R3).
+        # Commit only entries that this message has verified against the leader's log.
         verified = message["prevLogIdx"] + len(message["entries"])
         message["commit_index"] = min(message["commit_index"], verified)
         return message
 
     def _next_node_idx(self, peer: str, message: Message, state: Replica) -> Message | None:
         if not state.is_leader or message["term"] != state.term:
-            return None  # The reply belongs to an earlier leadership (audit R7).
+            return None  # The reply belongs to an earlier leadership.
         if message["success"] and message["next_node_idx"] - 1 > state.last_index:
             raise ProtocolViolation(f"next_node_idx: acknowledges entry {message['next_node_idx'] - 1}, never sent")
         if message["reset"]:
@@ -198,14 +198,14 @@ class Filter:
                 message["reset"] = False  # The reply answers a request sent before the previous reset.
             else:
                 self._reset_floor[peer] = state.seq
-        # Keep the index above the entries on the peer's disk (audit R8), and within this log (audit R9).
+        # Keep the index above the entries on the peer's disk, and within this log.
         message["next_node_idx"] = max(
             min(message["next_node_idx"], state.last_index + 1), state.match(peer) + 1 if message["reset"] else 1
         )
         return message
 
     def _response_vote(self, peer: str, message: Message, state: Replica) -> Message | None:
-        """Return the message if it is the peer's first vote in the current term, or else None (audit R12)."""
+        """Return the message if it is the peer's first vote in the current term, or else None."""
         if message["term"] != state.term:
             return None
         if self._voters_term != state.term:
@@ -241,7 +241,7 @@ class Filter:
 def _without_what_is_held(message: Message, state: Replica) -> Message:
     """Return an append_entries without the leading entries that this log already holds.
 
-    pysyncobj would treat such an overlap as a reason to truncate (audit R2). Skipping is safe: if the previous entry
+    pysyncobj would treat such an overlap as a reason to truncate. Skipping is safe: if the previous entry
     matches, equal index and term mean equal logs up to that entry (Log Matching, Raft paper section 5.3), and every
     leader's log has all entries up to the commit index (Leader Completeness).
     """

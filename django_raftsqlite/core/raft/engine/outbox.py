@@ -17,7 +17,7 @@ class Outbox:
     """Sends all of a member's Raft messages, and holds back those that must wait for a sync of the log.
 
     Acknowledgements, votes and vote requests promise durability. They are held until :meth:`settle` has synced the
-    log (audit R10), and dropped if the connection closes. A leader's entries are sent at once, so that all disks
+    log, and dropped if the connection closes. A leader's entries are sent at once, so that all disks
     write in parallel. Requests are numbered by ``seq``, and sent only to members that still have their original disk.
 
     While handling an incoming request, the caller sets ``answering`` to the request's number, and sets ``quiet`` if a

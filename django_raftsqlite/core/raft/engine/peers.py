@@ -12,7 +12,7 @@ class Peers:
 
     ``sessions``
         For each connected peer, the first request number of the session. Numbers only grow, so a reply to a lower
-        number belongs to an earlier session (audit T1).
+        number belongs to an earlier session.
     ``strangers``
         The connected peers that are not known to belong to this cluster.
     ``recognised``

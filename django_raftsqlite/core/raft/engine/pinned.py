@@ -1,4 +1,4 @@
-"""The check for the pinned version of pysyncobj, and stand-ins for the library's unused parts."""
+"""The check that pysyncobj has the one supported version, and stand-ins for the library's unused parts."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PINNED_SHA256 = "e8bdf06797085d734df86e24ab4802fe87893dff77268565ec036f7ad4a1cfe
 
 
 def check_library(version: str, source: bytes) -> None:
-    """Raise ImportError unless pysyncobj has exactly the pinned version and unmodified source.
+    """Raise ImportError unless pysyncobj has exactly the supported version, and its source is unmodified.
 
     The wrapper depends on the library's private names, and on the order in which the library's handlers run.
     """
@@ -36,7 +36,7 @@ check_library(VERSION, Path(library.__file__).read_bytes())
 class Outlet(Transport):  # type: ignore[misc]
     """A pysyncobj transport that passes messages to the Outbox.
 
-    The transport is always ready, because there is no socket that could fail to bind (audit R23).
+    The transport is always ready, because there is no socket that could fail to bind.
     """
 
     def __init__(self, outbox: Outbox) -> None:

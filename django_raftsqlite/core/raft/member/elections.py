@@ -22,7 +22,7 @@ from .leadership_transfer import Reluctance
 class PreVote:
     """One round of pre-votes, in which the peers say whether they would vote for this member in ``term``.
 
-    With pre-votes, a partitioned member returns with an unchanged term and does not depose the leader (audit R14).
+    With pre-votes, a partitioned member returns with an unchanged term and does not depose the leader.
     ``enough`` returns whether the given peers and this member suffice to begin the election.
     """
 
@@ -212,8 +212,7 @@ class Elections:
         members write the same large transaction at the same time, and their logs' syncs wait behind it.
 
         A delay of up to one heartbeat interval is no stall. No further extension is granted until the leader (or, on
-        a leader, a quorum) is heard again: a machine that is always late must still hold elections and step down
-        (audit R15).
+        a leader, a quorum) is heard again: a machine that is always late must still hold elections and step down.
         """
         raft = self.raft
         if stalled <= self.config.heartbeat or self._grace_given or raft.alone:

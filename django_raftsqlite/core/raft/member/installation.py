@@ -62,7 +62,7 @@ class Installation:
         """Prepare to install a snapshot taken after entry ``index`` of ``term``, and return whether to proceed.
 
         ``members`` is the configuration that was in force at that entry. After False the snapshot must not be
-        installed: another installation is under way, or the index is below :attr:`min_index` (audit R4). After True
+        installed: another installation is under way, or the index is below :attr:`min_index`. After True
         the log has durably recorded the installation, and no entries are delivered until :meth:`done` or
         :meth:`failed`.
         """

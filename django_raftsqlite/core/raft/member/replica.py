@@ -46,7 +46,7 @@ class Replica:
 
     ``send(peer, message)`` takes a dict of built-in types that msgpack can encode, and returns whether a session with
     the peer accepted the message. ``send`` must not call back. A session is one connection. Its messages arrive in
-    order and at most once, and never after a later session with that peer has begun (audit T1).
+    order and at most once, and never after a later session with that peer has begun.
 
     ``on_commit(index, term, payload)`` receives every index once and in order, from ``applied + 1`` on, except for
     the indexes that an installed snapshot covers. An empty payload marks an internal Raft entry, which only advances
@@ -306,7 +306,7 @@ class Replica:
             return
         first_seq = peers.sessions.get(peer)
         if first_seq is None or (kind in ANSWERS and message["re"] < first_seq):
-            return  # The message belongs to a session that has ended (audit T1).
+            return  # The message belongs to a session that has ended.
         if kind in ANSWERS:
             if message["re"] > outbox.seq:
                 raise ProtocolViolation(f"{kind}: answers a question that was never asked")
@@ -397,7 +397,7 @@ class Replica:
     def tick(self, *, stalled: float = 0.0) -> None:
         """Do the periodic work. The caller schedules each tick by :attr:`next_tick_delay`.
 
-        ``stalled`` is the time by which the caller's loop is late, if the caller knows it (audit R15).
+        ``stalled`` is the time by which the caller's loop is late, if the caller knows it.
         """
         now = clock.now()
         if self._last_tick is not None:

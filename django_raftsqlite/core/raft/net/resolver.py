@@ -34,7 +34,7 @@ async def getaddrinfo(host: str, port: int) -> Sequence[Any]:
 
 
 class Resolver:
-    """The IP addresses of members. Loop thread; each lookup runs in a thread of its own (audit T3).
+    """The IP addresses of members. Loop thread; each lookup runs in a thread of its own.
 
     ``known`` has each member's last answer, and ``failures`` the reason why its latest lookup gave none. A member has
     one lookup at a time, so that a silent name server cannot take all threads.

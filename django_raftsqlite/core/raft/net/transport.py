@@ -51,7 +51,7 @@ class Receiver(Protocol):
     """The callbacks of a transport, which :class:`~..driver.RaftDriver` implements.
 
     The callbacks run on the loop thread, and never from within ``send``. When a peer reconnects, all events of the
-    old session come before :meth:`on_connected` for the new one (audit T1).
+    old session come before :meth:`on_connected` for the new one.
     """
 
     def on_connected(self, peer: str, member_id: bytes, same_cluster: bool) -> None:
@@ -251,7 +251,7 @@ class Transport:
         return "this node stops" if self._closing else None
 
     def opened(self, session: Session, handshake: Handshake) -> None:
-        """Register an authenticated session and notify the receiver, after closing the peer's old one (audit T1)."""
+        """Register an authenticated session and notify the receiver, after closing the peer's old one."""
         peer = session.peer
         assert peer is not None
         old = self._open.get(peer)

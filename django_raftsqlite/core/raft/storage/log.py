@@ -33,7 +33,7 @@ Entry = tuple[bytes, int, int]
 _Row = tuple[int, int, int, bytes]  # A row of the table `entry`.
 
 MAX_ENTRY = 8 * 1024 * 1024
-"""The largest payload of one entry, in bytes (audit R17: entries are never split)."""
+"""The largest payload of one entry, in bytes. An entry is never split, so it must fit into one message."""
 
 CONFIGURATION = b"\x10"
 """The type byte of an entry that holds a new configuration of the members."""
@@ -111,7 +111,7 @@ Mark = tuple[int, int]
 
 
 class LogSlice(Sequence[Entry]):
-    """A lazy view of a range of the log, which reads each entry on access (audit R20).
+    """A lazy view of a range of the log, which reads each entry on access.
 
     The view is valid until the next write to the log.
     """
@@ -393,7 +393,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         """Store an entry, or do nothing if the log already has it.
 
         If the log has an entry of another term at ``idx``, that entry and all later ones are dropped first (Raft
-        paper section 5.3; audit R2). Raises LogFault instead of dropping a committed entry.
+        paper section 5.3). Raises LogFault instead of dropping a committed entry.
         """
         self._check()
         if self._flat is None or idx <= self.last_index or len(command) > flatfile.SIZE // 4:
@@ -566,7 +566,7 @@ class RaftLog(Journal):  # type: ignore[misc]
     def deleteEntriesFrom(self, entryFrom: int) -> None:  # noqa: N802, N803, RUF100 - pysyncobj's names
         """Do nothing. pysyncobj calls this whenever received entries overlap the log, even if they are identical.
 
-        Deleting could lose acknowledged entries (audit R2). :meth:`add` truncates the log if entries really conflict.
+        Deleting could lose acknowledged entries. :meth:`add` truncates the log if entries really conflict.
         """
 
     def deleteEntriesTo(self, entryTo: int) -> None:  # noqa: N802, N803, RUF100
@@ -574,7 +574,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         raise NotImplementedError("the log is compacted with compact()")
 
     def clear(self) -> None:
-        """Raise NotImplementedError: clearing the log could lose an acknowledged entry (audit R4, R6)."""
+        """Raise NotImplementedError: clearing the log could lose an acknowledged entry."""
         raise NotImplementedError("the log is never cleared")
 
     # Compaction
@@ -697,7 +697,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         self.changed()
 
     def getRaftCommitIndex(self) -> int:  # noqa: N802, RUF100
-        """Return the highest index that is known to be committed and is on this disk (audit R11)."""
+        """Return the highest index that is known to be committed and is on this disk."""
         return min(self._commit, self.durable_index)
 
     def note_commit(self) -> None:
@@ -705,7 +705,7 @@ class RaftLog(Journal):  # type: ignore[misc]
 
         After a restart, the stored index keeps a leader with a diverged log from replacing committed entries. The
         database file's applied index is not enough for that, since a power failure can set it back. The stored index
-        does not decide which entries are applied after a restart (audit R11).
+        does not decide which entries are applied after a restart.
         """
         commit = self.getRaftCommitIndex()
         if commit > self._noted:
