@@ -13,21 +13,25 @@ from ..exceptions import LeaseTimeout
 from .threads import Latch
 
 LIMIT = 8
-"""The number of running statements and COMMITs from which new transactions queue."""
+"""New transactions must queue while at least this many statements and COMMITs are running in the process."""
 COUNTED_SECONDS = 0.25
-"""The time after which a slow statement no longer counts, and the longest wait at the head of the queue."""
+"""The time after which a running statement no longer counts towards LIMIT.
+
+It is also the longest time for which the first transaction in the queue waits for room.
+"""
 
 
 class AdmissionControl:
     """The queue of one process's new transactions. Thread-safe, and it affects only speed.
 
-    In an overload, they wait here while they hold no lock and cost the node nothing. The others never wait.
+    In an overload, new transactions wait here, where they hold no lock and cost the node nothing. A transaction that
+    has been admitted never waits here again.
     """
 
     def __init__(self) -> None:
         self._queue: deque[Latch[bool]] = deque()  # each is set when it becomes the first
         self._changed = Condition()
-        self._running: dict[str, float] = {}  # until when each transaction counts
+        self._running: dict[str, float] = {}  # by transaction id, the monotonic time until which its statement counts
 
     @property
     def is_crowded(self) -> bool:

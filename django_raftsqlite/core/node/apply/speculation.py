@@ -30,8 +30,12 @@ A new transaction runs on top of the pending COMMITs' changes. Whenever one COMM
 connection must run all the others again, so the limit bounds that repeated work.
 """
 
-MAX_WORK_SECONDS = 0.05  # If a transaction ran for longer, or its encoding is larger, then the next
-MAX_PENDING_BYTES = 64 * 1024  # transaction waits until it is applied, which is quicker than running it again.
+MAX_WORK_SECONDS = 0.05
+MAX_PENDING_BYTES = 64 * 1024
+"""The limits of a pending COMMIT on top of which the next transaction may run: its working time and encoded size.
+
+Beyond either, the next transaction waits until the COMMIT is applied, which is quicker than running it again.
+"""
 
 Ran = Result | StatementError
 
@@ -65,7 +69,8 @@ class WriterArbiter:
 
     def __init__(self, speculative: SpeculativeConnection) -> None:
         self._speculative = speculative
-        self._mutex = threading.RLock()  # which knows its owner, also after an interruption
+        # An RLock knows its owner. So after an interruption, _unlock() cannot release another thread's hold on it.
+        self._mutex = threading.RLock()
         self._settled = Condition(self._mutex)
         self._write_lock: WriteLockRequest | None = None
         self._applying = False
@@ -140,7 +145,8 @@ class WriterArbiter:
                         results.append(StatementError(apsw.SQLITE_INTERRUPT, why))
                         break
                     if self._committing and error.code & 0xFF == apsw.SQLITE_CONSTRAINT:
-                        # The cause may be a row that no read can find yet, and that may never be committed.
+                        # The conflicting row may belong to a pending COMMIT: no read can find it yet, and it may
+                        # never be committed. So run the transaction again once those COMMITs are applied.
                         write_lock.needs_committed = True
                         self._roll_back()
                     if write_lock.lost is not None or write_lock.moved:
@@ -181,7 +187,9 @@ class WriterArbiter:
     def leave(self, write_lock: WriteLockRequest) -> None:
         """Roll the holder's transaction back if it is open. Never raises. Call from the transaction's thread."""
         if self._write_lock is not write_lock:
-            return  # only this thread can begin it there, and other threads may hold the mutex for long
+            # Skip the mutex, which others may hold for long. The check is safe without it, because only this thread
+            # can put the transaction on the speculative connection.
+            return
         with self._mutex:
             if self._write_lock is write_lock:
                 self._speculative.undo()
@@ -380,6 +388,7 @@ class WriterArbiter:
         return base
 
     def _again(self, committing: Committing) -> bool:
+        """Run a pending COMMIT's statements again. Return False if that does not reproduce their results."""
         transaction = decode_transaction(committing.payload)
         if transaction.pragmas.get("foreign_keys", 1) != self._pragmas.get("foreign_keys", 1):
             return False
@@ -417,7 +426,10 @@ class WriterArbiter:
 
 
 def _is_cheap_to_replay(commands: Sequence[Command], results: list[Ran]) -> bool:
-    """Return whether a new statement has run that a read committed transaction leaves out or pins when it replays."""
+    """Return whether the last command is a new statement that a read committed transaction can replay cheaply.
+
+    Such a statement is either left out of a replay, or replaced by SQL that names its rows and their values.
+    """
     if not results or isinstance(commands[-1], Replay) or statement_of(commands[-1]).expect is not None:
         return False
     access_set = None if isinstance(results[-1], StatementError) else results[-1].access_set

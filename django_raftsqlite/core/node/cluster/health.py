@@ -10,6 +10,8 @@ class RequestRefused(Exception):
 
     - "locked", "slow", "full", "conflict" or "revoked": the leader refused, and the request is certainly not in the
       log.
+    - "row locks": the leader refused a direct write in the same way, because it could reach rows that a transaction
+      has locked.
     - "stuck" or "ended": this node refused the request before sending, in the second case because its transaction was
       ended.
     - "failed", "suspect" or "stopped": this node refused the request, which may already have been sent and may

@@ -9,6 +9,7 @@ from ...common.timing import GRACE_SECONDS, LOCKING_GRACE_SECONDS, OUTLIVES_HOST
 from ..api import MAX_PAUSE_SECONDS, LockTimeouts, Urgency, Yields
 
 ASK_AGAIN_SECONDS = 0.003
+"""The shortest time between two requests to yield, and between two checks of a transaction that is still working."""
 
 
 class WriteLockTimer:
@@ -16,17 +17,20 @@ class WriteLockTimer:
 
     Times are monotonic seconds. The transaction's thread reports its work:
 
-    - ``timeouts`` has the policy and the time limits, and ``yields`` means that the holder is about to yield.
-    - ``ran`` means that a statement has begun, ``busy`` that one is running, and ``used`` is the last activity.
-    - ``worked`` is the total of the work, and ``replay`` what it would take to repeat the work now on the speculative
-      connection.
+    - ``timeouts`` has the policy and the time limits.
+    - ``yields`` means that the holder is about to yield, that is, to give up the write lock for waiting writers.
+    - ``ran`` means that a statement has begun, and ``busy`` that one is running.
+    - ``used`` is the time when the lock was granted, or when the transaction last finished some work.
+    - ``worked`` is the seconds of all its work so far. ``replay`` estimates the seconds that it would take to repeat
+      its statements on the speculative connection, as it must if it yields and later goes on.
 
     The lease queue reports the waiting writers, under its mutex:
 
     - ``oldest_waiter`` is the earliest time at which one of them may have begun to wait.
     - ``urgency`` is the kind of the last request to yield.
 
-    Both write ``urgency`` only by assignment. If a request is lost in that race, the host asks again.
+    The transaction's thread resets ``urgency`` without that mutex, and so may overwrite a new request. The host then
+    asks again.
     """
 
     __slots__ = (
@@ -64,14 +68,17 @@ class WriteLockTimer:
         self.replay = 0.0
 
     def begin_work(self, *, statement: bool = False) -> None:
-        """Record the end of a pause."""
+        """Record that the transaction begins some work, after a pause. ``statement`` says that it is a statement."""
         self._began = monotonic()
         self._idled += max(self._began - max(self.used, self._wanted_since), 0.0)
         self.busy = True
         self.ran = self.ran or statement
 
     def end_work(self, *, replayed: float) -> None:
-        """Record the beginning of a pause. A return would take the share ``replayed`` of the work's time again."""
+        """Record that the work has ended, and a pause begins.
+
+        ``replayed`` is the share of this work's time, from 0 to 1, that repeating it after a yield would take.
+        """
         self.used = monotonic()
         self.busy = False
         seconds = self.used - self._began
@@ -127,14 +134,18 @@ class WriteLockTimer:
         return min(self.used + idle, closes)
 
     def due(self, limit: float) -> float:
-        """Return the time at which the idle transaction should yield: after one long pause, or many short."""
+        """Return the time at which the idle transaction should yield, which is ``limit`` at the latest.
+
+        That is after one pause of :attr:`_pause` seconds. Unless the policy is ``Yields.BUSY``, shorter pauses add up
+        too while other writers wait.
+        """
         if self.timeouts.yields == Yields.BUSY:
             return min(self.used + self._pause, limit)
         in_all = max(self.used, self._wanted_since) + max(self._pause, 2 * MAX_PAUSE_SECONDS) - self._idled
         return min(self.used + self._pause, in_all, limit)
 
     def revokes_at(self, limit: float) -> float:
-        """Return the time at which the transaction's process has failed to yield."""
+        """Return the time at which the host revokes the write lock, if the transaction has not yielded by then."""
         grace = LOCKING_GRACE_SECONDS if self._takes_locks and self.ran else GRACE_SECONDS
         grace += PINNING_FACTOR * self.replay if self.yields else 0.0
         return max(limit, max(self.due(limit), self.used, self._wanted_since) + grace)

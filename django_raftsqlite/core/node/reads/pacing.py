@@ -15,7 +15,7 @@ from ..cluster.member_reports import MemberReports
 from .visibility import Visibility
 
 LONG_SECONDS = 0.8
-"""The time by which the other members have reported that they are applying the same entry."""
+"""The time of applying from which an entry counts as long. By then, others that apply it have reported so."""
 MAX_DELAY_SECONDS = 10.0
 """The longest time for which a member that is ready to commit a long entry waits for the others."""
 POLL_SECONDS = 0.01

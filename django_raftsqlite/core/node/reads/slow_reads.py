@@ -13,11 +13,18 @@ from ..messages.members import MemberReport
 SAMPLES = 9
 SAMPLE_INTERVAL_SECONDS = 0.25
 SAMPLE_LIFE_SECONDS = 60.0
+"""The usual wait is the median of the last SAMPLES waits, which are taken at least SAMPLE_INTERVAL_SECONDS apart.
+
+A wait that is older than SAMPLE_LIFE_SECONDS counts as 0.
+"""
 SLOW_SECONDS = 0.05
 SLOW_FACTOR = 4
 """Reads are slow if they usually wait longer than SLOW_SECONDS, and this many times as long as on most others."""
 PERSIST_SECONDS = 4 * REPORT_INTERVAL_SECONDS
-"""How long a node must be slower than the others. By then their reports show a delay that began everywhere."""
+"""How long a node must stay slower than the others before it counts as slow.
+
+If a delay has begun on all members at once, their reports show it within this time, and no node is singled out.
+"""
 
 
 class SlowReads:

@@ -130,7 +130,9 @@ class Visibility(NodePart):
         members = self._settled_members()
         if members is None or not self.may_pass(inf):
             return
-        self._number += 1  # before this node's own answer, which must not precede a read that relies on it either
+        # Count the round before reading this node's own index. A read relies only on rounds that were counted after
+        # it began, so every answer in such a round, including this node's, is from after the read began.
+        self._number += 1
         others = [member for member in members if member.id != self.driver.member_id]
         deadline = monotonic() + ROUND_TIMEOUT_SECONDS
         self._round = _Round(members, {member.id for member in others}, self._own_index(), deadline)

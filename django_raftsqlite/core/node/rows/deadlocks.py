@@ -10,8 +10,9 @@ from .lock_table import HINTED, Holder
 def find_cycles(blockers: Mapping[Holder, Sequence[Holder]]) -> Iterator[list[Holder]]:
     """Yield each deadlock as a cycle that begins with its victim, given the blockers of all waiters.
 
-    The victim has done the least work, and of several such, it was the last to wait. A transaction also waits while
-    its thread is waiting in another transaction. A crowd for which nobody waits is not searched.
+    The victim is the transaction in the cycle that has done the least work. Among equals, it is the one that began to
+    wait last. A transaction also counts as waiting while its thread is blocked in another transaction. A search only
+    starts from waiters for which somebody else waits, so a long queue for one row costs little.
     """
     threads = {_thread(waiter): [waiter] for waiter in blockers}
 

@@ -1,7 +1,8 @@
-"""The hint of the leader's older row locks, which every node keeps in case it leads next.
+"""The *hint*: the leader's list of row locks that have been held for a while. Every node keeps the newest one.
 
-A dead leader's machine cannot report its transactions at once. Hints prevent their conflicts. Safety does not depend
-on hints, so the file is not synced, and a damaged one is ignored.
+When the leader's process dies, the transactions on its machine cannot report their locks to the next leader at once.
+The next leader uses the hint to keep others from those rows meanwhile, so that these transactions need not fail.
+Safety does not depend on hints, so the file is not synced, and a damaged one is ignored.
 """
 
 from __future__ import annotations
@@ -17,17 +18,17 @@ from ..messages.locks import Owner
 FILE_NAME = "row-locks"
 
 Hint = tuple[Owner, str, dict[str, dict[int, int]], dict[str, int]]
-"""A holder's owner, node, locks and next ids."""
+"""One transaction in a hint: its owner, its node's address, its locks' modes by table and key, and ``Holder.ids``."""
 
 
 def encode_hints(term: int, hints: list[Hint]) -> bytes:
-    """Encode hints behind a checksum. No hints give no bytes."""
+    """Encode the hints of the leader of ``term``, with a CRC-32 in front. Return no bytes if there are no hints."""
     data = pack((term, hints))
     return zlib.crc32(data).to_bytes(4, "big") + data if hints else b""
 
 
 class HintFile:
-    """The newest hint that this node has, also for its next host. Owned by the loop thread."""
+    """The newest hint that this node has, in a file, so that the node's next host has it too. Loop thread only."""
 
     def __init__(self, folder: Path, mode: int) -> None:
         self._path = folder / FILE_NAME

@@ -11,10 +11,14 @@ SEQUENCES = RowLock("sqlite_sequence", WHOLE, LOCKED)
 
 
 class IdCounters(dict[str, int]):
-    """The next id of each table whose stored counter may be lower. Owned by the loop thread."""
+    """The next free id by table, for the tables in which the lock manager has handed out ids.
+
+    A table stays here until its counter is put into the log. Until then, the database's own counter
+    (``sqlite_sequence``) may be lower. Owned by the loop thread.
+    """
 
     def advance(self, holder: Holder, table: str, next_id: int) -> None:
-        """Record that a holder has ids below this one."""
+        """Record that ``holder`` was given ids of ``table`` up to, but not including, ``next_id``."""
         holder.ids[table] = next_id
         self[table] = max(next_id, self.get(table, 0))
 

@@ -13,12 +13,16 @@ from ..messages.members import Resent, RowsAnswer, RowsCall, RowsRenewal, ToLead
 from ..threads import Latch
 
 REMEMBERED = 1000
+"""How many ended owners ``LockClient.over`` keeps. The oldest are forgotten first."""
 COMMITTED = LockAnswer(Reply.GRANTED, text="is committed")
 RELEASED = LockAnswer(Reply.GRANTED, text="was rolled back")
 
 
 class PendingCall(Latch[LockAnswer | Exception]):
-    """A request on which a caller's thread waits. ``notice`` is the leader's latest word on why it has to."""
+    """A request to the lock manager, on which a caller's thread waits.
+
+    ``notice`` is the leader's latest interim answer (WAITING or DEFERRED), which says what the request waits for.
+    """
 
     __slots__ = ("call", "notice")
 
@@ -30,7 +34,10 @@ class PendingCall(Latch[LockAnswer | Exception]):
 
 @dataclass(slots=True)
 class OpenOwner:
-    """A transaction of this node that may have row locks. It was last ``heard`` of when it had its owner's age."""
+    """A transaction of this node that may have row locks.
+
+    ``heard`` is the monotonic time of its last request or renewal. ``owner.age`` was its age at that time.
+    """
 
     owner: Owner
     heard: float
@@ -71,7 +78,11 @@ class LockClient:
         self._send(RowsCall(type="node.rows_call", call=call))
 
     def renew(self, owners: Sequence[Owner], term: int, poll: Latch[bool]) -> None:
-        """Renew some owners' locks. ``poll`` is set when the leader's term is not ``term``, or locks are lost."""
+        """Renew the locks of ``owners``, and keep ``poll`` for news that their process must act on.
+
+        ``term`` is the leader's term as that process knows it. ``poll`` is set when there is another leader, to which
+        the locks must be reported, or when locks are lost.
+        """
         for owner in owners:
             self._hear(owner)
         if names := [owner.name for owner in owners]:
@@ -129,6 +140,8 @@ class LockClient:
             pending.notice = None
             if not pending.decided:
                 self._send(RowsCall(type="node.rows_call", call=pending.call))
+        # A new host learns of open transactions only from their requests and renewals. Its list is complete once it
+        # has run for so long that any other transaction's locks would have expired.
         knows_all = monotonic() - self._started > ROW_LOCK_EXPIRY_SECONDS
         return Resent(type="node.told", owners=list(self.owners), knows_all=knows_all)
 
@@ -151,7 +164,10 @@ class LockClient:
     # ---- COMMIT and `raft end` exclude each other
 
     def begin_commit(self, name: str) -> str | None:
-        """Note that an owner's COMMIT is about to be sent. Return the message instead if an operator has ended it."""
+        """Record that the owner's COMMIT is about to be sent, and return None.
+
+        If an operator has ended the transaction, return the reason instead. The COMMIT must then not be sent.
+        """
         if (lost := self.lost(name)) is not None:
             return lost.text if lost.reply is Reply.ENDED else None
         self.owners.setdefault(name, OpenOwner(Owner(name), monotonic())).is_committing = True

@@ -10,16 +10,27 @@ from ..messages.locks import Action
 from .lock_table import Holder, LockTable
 
 BLOCKING_SECONDS = 1.0
-"""The time for which a wait for a table at first keeps newcomers out, so that the table's holders can end."""
+"""How long a request for a whole table at first keeps new transactions out of it, so that its holders can end."""
 BACKOFF_FACTOR = 3
-"""The growth of that time whenever holders outlast it. The first job among them counts as an exception."""
+"""The factor by which that time grows whenever the table's holders have not all ended within it.
+
+For example:
+
+1. A migration asks for a table in which transaction A has a row. New transactions queue behind the migration.
+2. After 1 s, A is still open. The new transactions may now go ahead, so that they do not all wait for A.
+3. A ends, but others have rows by now. New transactions queue again, this time for up to 3 s.
+
+The time does not grow on the first occasion on which a large transaction (``Owner.is_job``) is among the holders.
+"""
 
 
 @dataclass(slots=True)
 class TableWait:
-    """A wait for a whole table, behind which newcomers to that table queue unless some holders have outlasted it.
+    """A request's wait to lock a whole table. Transactions without a lock in that table queue behind the request.
 
-    The ``passing`` transactions do not queue either, since that would be a deadlock.
+    They do so for up to ``seconds`` from the time ``began``. ``outlasting`` then has the holders that are still in
+    the way, and nobody queues until those have ended. The ``passing`` transactions never queue behind this request,
+    because that was found to be a deadlock. BACKOFF_FACTOR explains ``has_met_job``.
     """
 
     began: float
@@ -35,11 +46,14 @@ class LockQueues:
     def __init__(self, table: LockTable) -> None:
         self._table = table
         self._places = count()
-        self.rows: dict[tuple[str, int], dict[Holder, None]] = {}
-        self.tables: dict[Holder, None] = {}  # those that wait for a table, or behind such a wait
-        self.deferred: dict[Holder, None] = {}  # until the write lease ends, or the leader has all reports
-        self.table_waits: dict[Holder, TableWait] = {}  # those of `tables` that want to lock theirs
-        self.probes: dict[Holder, set[Holder]] = {}  # those that only probe theirs, with the writers that they met
+        # A dict whose values are None serves as an ordered set.
+        self.rows: dict[tuple[str, int], dict[Holder, None]] = {}  # the waiters for each row, by table and key
+        self.tables: dict[Holder, None] = {}  # the waiters for a whole table, and those who queue behind them
+        self.deferred: dict[Holder, None] = {}  # the waiters for the end of the write lease, or for all reports
+        self.table_waits: dict[Holder, TableWait] = {}  # the members of `tables` that want to lock a whole table
+        # The members of `tables` that *probe* a table: they want no lock, and only wait until its writers have ended.
+        # The value has the writers that were there when the wait began.
+        self.probes: dict[Holder, set[Holder]] = {}
 
     def add(self, holder: Holder, wanted: RowLock | None, queue: dict[Holder, None], now: float) -> bool:
         """Move a holder to the end of a queue. Return False if it is in that queue already."""
@@ -82,7 +96,10 @@ class LockQueues:
         return holder in self.table_waits or holder in self.probes
 
     def has_outwaited(self, holder: Holder, lock: RowLock) -> bool:
-        """Return whether a table's probe is over. It holds no newcomers back, so it does not wait for them."""
+        """Return whether ``holder`` probes a whole table with ``lock``, and the writers that it met have all ended.
+
+        A probe does not keep new writers out of the table, so it would never end if it waited for those too.
+        """
         return holder in self.probes and holder.wanted == lock and not self.blockers(holder)
 
     def ahead_of(self, holder: Holder) -> list[Holder]:
@@ -103,7 +120,7 @@ class LockQueues:
         return holder in self.tables and bool(self.ahead_of(holder))
 
     def blockers(self, holder: Holder) -> list[Holder]:
-        """Return those for whom a holder waits."""
+        """Return the holders for which ``holder`` waits: those that it queues behind, or else those with the lock."""
         if holder.wanted is None:
             return []
         if holder in self.tables and (ahead := self.ahead_of(holder)):
@@ -130,7 +147,8 @@ class LockQueues:
 def _entered_tables(holder: Holder) -> set[str]:
     """Return the tables in which a request would take its owner's first lock. "" stands for the whole database.
 
-    A transaction that has locks elsewhere counts only if it is ready to wait, and is not under the write lease.
+    The request must queue behind anybody who waits to lock one of these tables as a whole. If the transaction already
+    has locks elsewhere, the result is empty unless the action is WAIT and the transaction lacks the write lease.
     """
     if (call := holder.call) is None:
         return set()

@@ -15,17 +15,27 @@ from ...sqlite.lock_modes import KEY, LOCKED, SHARED, WHOLE, conflicts
 from ..messages.locks import ID_LENGTH, LockAnswer, LockCall, Owner
 
 INDEXED_KEYS = 1000
-"""The most keys of one holder in a table's index. The others are looked up in the holder, so a release is quick."""
+"""The most keys of one holder that enter a table's index of holders by key.
+
+A holder with more keys is listed as *unindexed*, and each request searches that holder's own keys. So releasing a
+large transaction's locks takes a bounded time.
+"""
 REMEMBERED_KEYS = 20_000
-"""The most keys of a table whose last entries are known. Forgetting them raises the table's floor."""
+"""The most keys of one table for which the last log entry is remembered.
+
+Beyond that, all are forgotten, and every row of the table counts as written by the table's newest entry.
+"""
 LONG_AGO = -inf
-"""When a holder began that got its locks elsewhere: from an earlier leader, or under the write lease."""
+"""The value of ``Holder.began`` if the locks were first taken under an earlier leader, or under the write lease.
+
+Their true age is unknown, so they count as old, and enter the hints at once.
+"""
 
 
 class HolderState(Enum):
     """A holder's state. A new transaction is ACTIVE. One from an earlier term is REPORTING, and then ACTIVE."""
 
-    HINTED = auto()  # it stands in for a transaction that has not reported yet, and makes no requests
+    HINTED = auto()  # made from the previous leader's hint, to guard the rows until the transaction reports them
     REPORTING = auto()  # only some of its locks are known, so it can neither get more nor commit
     ACTIVE = auto()
     REVOKED = auto()  # it has ended, but keeps its locks until its revocation is in the log
@@ -43,22 +53,26 @@ class Holder:
     renewed: float
     state: HolderState = ACTIVE
     began: float = inf  # when it got its first lock
-    held: dict[str, dict[int, int]] = field(default_factory=dict)  # the modes, by table and key
-    ids: dict[str, int] = field(default_factory=dict)  # the next id after its own, by table
-    retained: dict[tuple[str, int], RowLock] = field(default_factory=dict)  # the reductions that are put off
-    grants: int = 0  # its share of the table's
-    granted_at: int = 0
-    is_wanted: bool = False  # whether its locks have been in a request's way
-    has_asked: bool = False  # in this term; until then, it may have committed and passed its locks on
+    held: dict[str, dict[int, int]] = field(default_factory=dict)  # the mode of each lock, by table and key
+    ids: dict[str, int] = field(default_factory=dict)  # for each table, the id after the last one that it was given
+    # Locks that the transaction has given up or weakened, but that the manager still keeps for it, each with the mode
+    # that is to remain. lock_manager.CROWD explains why.
+    retained: dict[tuple[str, int], RowLock] = field(default_factory=dict)
+    grants: int = 0  # how many of LockTable.grants went to this holder
+    granted_at: int = 0  # the leader's last log index at its latest grant
+    is_wanted: bool = False  # whether its locks have been in a request's way, or it has waited for a lock itself
+    # Whether it has sent this leader a request other than a report. Until then its reported locks may be outdated:
+    # it may have committed under an earlier leader, which then gave the rows to others.
+    has_asked: bool = False
     # Its latest request
-    number: int = 0
-    call: LockCall | None = None  # until the final answer
-    answer: LockAnswer | None = None
-    position: int = 0  # the number of the request's locks that are granted
-    wanted: RowLock | None = None  # the lock that another transaction keeps from it
+    number: int = 0  # a request with a lower number is outdated
+    call: LockCall | None = None  # None once the request has its final answer
+    answer: LockAnswer | None = None  # that answer, which is repeated if the request is sent again
+    position: int = 0  # how many of the request's locks are granted so far
+    wanted: RowLock | None = None  # the lock for which it waits
     active: float = 0.0  # when its request came, was granted, or began to wait
-    has_waited: bool = False
-    place: int = 0  # in the order in which the waits began
+    has_waited: bool = False  # whether the request has had to wait for another transaction's lock
+    place: int = 0  # a serial number of its wait; a higher one began later
 
     def __str__(self) -> str:
         owner = self.owner
@@ -70,21 +84,23 @@ class Holder:
         return self.owner.name[:ID_LENGTH]
 
     def mode_of(self, table: str, key: int) -> int:
-        """Return the mode in which a key is held, by itself or with its table."""
+        """Return the mode in which this holder has a row, counting its lock on the whole table too. 0 means none."""
         keys = self.held.get(table)
         return keys.get(key, 0) | keys.get(WHOLE, 0) if keys else 0
 
 
 @dataclass(slots=True)
 class _Table:
-    modes: dict[Holder, int] = field(default_factory=dict)  # the bits of all locks of each holder
-    index: dict[int, tuple[Holder, ...]] = field(default_factory=dict)
+    modes: dict[Holder, int] = field(default_factory=dict)  # for each holder, the union of its locks' modes
+    index: dict[int, tuple[Holder, ...]] = field(default_factory=dict)  # the holders of each key
+    # The holders that have locked the whole table, or more keys than INDEXED_KEYS
     unindexed: dict[Holder, None] = field(default_factory=dict)
-    # The last entry that wrote or referred to each key, or 0 if its only holders have rolled back
+    # For each key, the last log entry that wrote the row, and the last that referred to it by a foreign key. The
+    # value is 0 if the row was locked in this term, but all its holders gave it up without a log entry.
     writes: dict[int, int] = field(default_factory=dict)
     references: dict[int, int] = field(default_factory=dict)
-    newest: int = 0
-    has_forgotten: bool = False
+    newest: int = 0  # the last log entry that wrote or referred to any row of the table
+    has_forgotten: bool = False  # whether `writes` and `references` may lack keys that were used in this term
 
 
 class LockTable:
@@ -105,13 +121,13 @@ class LockTable:
         return self._tables.get(name) or self._tables.setdefault(name, _Table())
 
     def blockers(self, lock: RowLock, asker: Holder | None) -> list[Holder]:
-        """Return the others whose locks exclude a request."""
+        """Return the holders, other than ``asker``, whose locks conflict with ``lock``."""
         name = lock.table
         key = lock.key
         if not name:
             found = list(self.holders)
         elif (table := self._tables.get(name)) is None or len(table.modes) == (asker in table.modes):
-            found = []  # no other has a lock in the table
+            found = []  # nobody but the asker has a lock in the table
         elif key == WHOLE:
             found = [holder for holder, modes in table.modes.items() if modes & conflicts(lock.mode)]
         else:
@@ -123,7 +139,7 @@ class LockTable:
         return [each for each in found if each is not asker] if found else found
 
     def is_alone(self, asker: Holder | None) -> bool:
-        """Return whether no other has any lock."""
+        """Return whether nobody but ``asker`` has any lock."""
         return len(self.holders) == (asker in self.holders)
 
     def add(self, holder: Holder, lock: RowLock, *, counted: bool = True) -> None:
@@ -142,11 +158,14 @@ class LockTable:
         holder.grants += counted
 
     def grants_to_others(self, holder: Holder | None) -> int:
-        """Return how many locks all others have got so far. While that stays the same, they get no new one."""
+        """Return how many locks were granted in this term to anybody but ``holder``.
+
+        If two calls return the same number, nobody else has locked a further row in between.
+        """
         return self.grants - holder.grants if holder else self.grants
 
     def reduce(self, holder: Holder, lock: RowLock) -> None:
-        """Leave a holder only this mode of a lock, which may be 0."""
+        """Weaken a holder's lock to the mode in ``lock``. The mode 0 frees the lock."""
         name, key, mode = lock
         if key not in (keys := holder.held.get(name, {})):
             return
@@ -163,6 +182,7 @@ class LockTable:
 
     def release(self, holder: Holder, entry: int) -> None:
         """Free all locks of a holder. ``entry`` is the log index of its COMMIT or its revocation, or else 0."""
+        # Without an entry, the locks of a mere hint or report do not count as a use of the rows in this term.
         is_real = bool(entry) or holder.has_asked
         for name, keys in list(holder.held.items()):
             table = self._tables[name]
@@ -196,7 +216,10 @@ class LockTable:
             table.has_forgotten = True
 
     def floor(self, lock: RowLock) -> int:
-        """Return the floor of a lock."""
+        """Return the last log entry that may have written the lock's row, which the lock's next holder must see.
+
+        For a lock with the KEY bit, entries that referred to the row count too.
+        """
         floor = self._everything.newest or self._first
         table = self._tables.get(lock.table)
         if table is None:
@@ -209,11 +232,18 @@ class LockTable:
         return max(floor, references.get(lock.key, 0), references.get(WHOLE, 0)) if lock.mode & KEY else floor
 
     def last_write(self, lock: RowLock) -> int:
-        """Return the last entry that is known to have had this very row."""
+        """Return the last log entry that is recorded for exactly this row, or 0.
+
+        Unlike :meth:`floor`, this ignores entries that are only known to have written somewhere in the table.
+        """
         return self._table(lock.table).writes.get(lock.key, 0)
 
     def was_used(self, lock: RowLock, *, is_hinted: bool) -> bool:
-        """Return whether anybody may have had a lock in this term. A hint has kept out those who take no locks."""
+        """Return whether anybody may have locked or written the row in this term, which rules out a report of it.
+
+        ``is_hinted`` means that a hint has guarded the row since the term began. Writes that name only whole tables
+        were refused meanwhile if they could reach it, so those that are in the log do not count.
+        """
         table = self._table(lock.table)
         keys = [lock.key] if is_hinted else [lock.key, WHOLE]
         entries = [table.writes, table.references] if lock.mode & KEY else [table.writes]
@@ -228,7 +258,7 @@ class LockTable:
         }
 
     def list_others(self, asker: Holder | None) -> Iterator[RowLock]:
-        """Yield the keys that all other holders have, or their tables."""
+        """Yield the locks of all holders but ``asker``. Over INDEXED_KEYS in one table count as the whole table."""
         for name, table in self._tables.items():
             held = [holder.held[name] for holder in table.modes if holder is not asker]
             keys = [WHOLE] if sum(map(len, held)) > INDEXED_KEYS else [key for each in held for key in each]

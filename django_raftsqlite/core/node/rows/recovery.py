@@ -11,10 +11,14 @@ from .lock_table import HINTED, LONG_AGO, Holder, LockTable
 
 
 class Recovery:
-    """The hinted locks, and the judge of reports, for the leader of ``term``. Owned by the loop thread.
+    """The locks known from hints, and the check of owners' reports, for the leader of ``term``. Loop thread only.
 
-    ``oldest_term`` is the term of the last write before this one. Locks from an earlier term may have been given to
-    others since.
+    ``oldest_term`` is the term of the last write in the log when this term began. Locks that were granted before
+    ``oldest_term`` are not accepted. For example:
+
+    1. The leader of term 3 grants a row to transaction A.
+    2. A does not report to the leader of term 4, which grants the row to B, and commits B's write.
+    3. A reports to the leader of term 5. That leader knows only that term 4 had writes, and so refuses the report.
     """
 
     def __init__(self, table: LockTable, counters: IdCounters, term: int, oldest_term: int) -> None:
@@ -34,10 +38,15 @@ class Recovery:
                     self._table.add(hint, RowLock(table, key, mode))
 
     def find_rivals(self, holder: Holder, report: LockCall) -> list[Holder] | None:
-        """Return those who must give reported locks up, or None if somebody may have had one since its grant."""
+        """Check a report of ``holder``. Return the holders that must lose their locks if the report is accepted.
+
+        Return None if the report must be refused, because somebody else may have had one of its locks since the
+        grant.
+        """
         blockers = (each for lock in report.locks for each in self._table.blockers(lock, holder))
         rivals = [each for each in blockers if each.state is not HINTED]
-        # A rival with an earlier grant has committed or lost the lock, and did not know when it reported.
+        # If two transactions report the same lock, the later grant wins: the other one had committed or lost the lock
+        # by then, without knowing. But a rival that has already made requests in this term always keeps its locks.
         has_lost = any(each.granted_at >= report.granted_at or each.has_asked for each in rivals)
         return None if has_lost or self._was_used(report) else rivals
 

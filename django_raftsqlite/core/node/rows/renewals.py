@@ -35,8 +35,8 @@ class LockOwner(Protocol):
 class Renewals:
     """The thread that keeps the row locks of this process's transactions from expiring while they idle or compute.
 
-    Any thread may call the methods. The mutex guards only the start and the end of the thread, since the garbage
-    collector may end a transaction at any point.
+    Any thread may call the methods. :meth:`forget` takes no mutex, because the garbage collector may end a
+    transaction at any point, even on a thread that holds the mutex. The mutex guards only the thread's start and end.
     """
 
     def __init__(self, poll: Callable[[Sequence[Owner], int, float], Renewed]) -> None:
