@@ -1,4 +1,14 @@
-"""A leader's record of the members that hold a read lease, without which the leader commits nothing."""
+"""A leader's record of the members that hold a read lease. The leader commits no entry that one of them lacks.
+
+A slow holder therefore delays all writers. The leader adds up these delays as the holder's *debt*, and *bars* a
+holder with too much debt: it grants that member no new lease for a while. For example:
+
+1. A majority has stored an entry, and the holder acknowledges it 0.08 s later. FREE_WAIT_SECONDS (0.02 s) of that are
+   free, so the debt is 0.06 s.
+2. The debt shrinks by FORGIVEN_SHARE (0.05 s per second), and so would be gone after 1.2 s.
+3. Instead, the next entry is delayed in the same way at once. The debt is now almost 0.12 s, which is above
+   MAX_DEBT_SECONDS (0.1 s). The holder is barred for FIRST_BAR_SECONDS, and its debt starts again from 0.
+"""
 
 from __future__ import annotations
 
@@ -19,15 +29,19 @@ FORGIVEN_SHARE = 0.05
 """The seconds of debt that are forgiven in each second."""
 FIRST_BAR_SECONDS = 0.5
 MAX_BAR_SECONDS = 30.0
-"""The shortest and the longest bar. A bar is twice as long as the last one, unless that ended MAX_BAR_SECONDS ago."""
+"""The shortest and the longest time for which a holder is barred.
+
+If the holder's last bar ended less than MAX_BAR_SECONDS ago, the new one is twice as long as that one.
+"""
 
 
 @dataclass(eq=False, slots=True)
 class _Holder:
     """A member that holds or has held a lease. Times are those of the leader's clock.
 
-    ``inherited`` means that the member may hold a lease from an earlier leader. The member's debt, which is the time
-    that it has cost writers, is forgiven at ``solvent_at``.
+    ``until`` is when its lease has certainly ended. ``inherited`` means that the member may hold a lease from an
+    earlier leader. ``solvent_at`` is when its debt will have shrunk to 0. ``bar`` is the length of its latest bar, in
+    seconds, which ends at ``barred_until``.
     """
 
     member: Member
@@ -52,7 +66,9 @@ class Holders:
         self._match = match
         self.delayed: Callable[[float], object] = lambda _seconds: None
         self._holders: dict[bytes, _Holder] = {}
-        self._late: list[_Holder] = []  # The holders that lack the entry `_held`, for which writers wait `_since`.
+        # The holders that lack the entry with the index `_held`. A majority has had that entry since the time
+        # `_since`, so its commit waits only for them.
+        self._late: list[_Holder] = []
         self._held = 0
         self._since = 0.0
 
@@ -131,7 +147,10 @@ class Holders:
         return max(holder.until for holder in self._late) - boottime() if self._late else inf
 
     def _charge(self, holder: _Holder, now: float) -> None:
-        """Add a wait that has ended to the holder's debt. Bar the holder if the debt is too high or it never came."""
+        """Add a wait that has ended to the holder's debt.
+
+        Bar the holder if the debt is too high, or if the wait ended only because a lease from this leader expired.
+        """
         debt = max(now - self._since - FREE_WAIT_SECONDS, 0.0)
         holder.solvent_at = max(holder.solvent_at, now) + debt / FORGIVEN_SHARE
         expired = -inf < holder.until <= now and not holder.inherited

@@ -21,7 +21,10 @@ from .roundtrips import RoundTrips
 LEASE_MS = 160
 """The length of a read lease. The first request for a lease makes the leader write the length into the log."""
 MAX_EXTRA_DELAY_SECONDS = 0.01
-"""The time by which a member may usually acknowledge entries later than a majority does, and still get a lease."""
+"""How much longer than a majority a member may usually take to acknowledge entries, and still get a lease.
+
+This comes on top of a margin of 25%. Every commit waits for the holders of leases, so slower members get none.
+"""
 
 
 class ReadLease:
@@ -42,7 +45,8 @@ class ReadLease:
         self.publish: Callable[[float, int], object] = lambda _until, _needed: None
         self.on_other_member: Callable[[], object] | None = None
         self.until = -inf
-        self._requested: float | None = None
+        self._requested: float | None = None  # when the open request was made, by boottime(); a lease counts from it
+        # The term of the latest request, and the log index that must be applied before a read under the lease.
         self._term = self._needed = 0
         raft.log.changed = self._follow_log
 
