@@ -28,8 +28,9 @@ class Protocol(NodePart):
     stops at that entry.
 
     A new cluster and an older release's data have a version below ``OLDEST``, which this release only replays. The
-    leader's first entry leaves that version without waiting for absent members, since none below ``OLDEST`` can
-    connect. Any of them may still lack a newer version, so that is used only if all members are there.
+    leader's first entry raises the version to ``OLDEST`` without waiting for absent members, since a node that does
+    not support ``OLDEST`` cannot connect anyway. An absent member may lack any newer version, so that entry goes
+    beyond ``OLDEST`` only if all members have reported.
 
     ``supported`` holds this node's oldest and newest version. Any thread may read ``supported`` and :attr:`used`;
     everything else belongs to the loop thread.
@@ -43,7 +44,7 @@ class Protocol(NodePart):
     leader: Leader
 
     def __post_init__(self) -> None:
-        self._raised: tuple[int, int] | None = None
+        self._raised: tuple[int, int] | None = None  # the term and the version of the last upgrade proposed here
 
     @property
     def used(self) -> int:

@@ -17,7 +17,10 @@ logger = logging.getLogger("django_raftsqlite.node")
 PATIENCE_SECONDS = 4.0
 """How long an entry waits for a digest that no member is about to compute, before the node counts as stuck."""
 REPEATED_SECONDS = 60.0
-"""Two different results within this time keep the node unready for as long, so that a rollout stops."""
+"""If two entries get another result here than on the other members within this time, the node is not ready.
+
+It stays so for the same time again, so that a rollout of the new SQLite stops.
+"""
 
 
 class Unconfirmed(NodeFault):
@@ -31,16 +34,23 @@ class OtherResult(Unconfirmed):
 class Confirmation:
     """The check of each entry against the digest of a member that has committed it, while this node's SQLite differs.
 
-    ``build`` names this node's SQLite. The loop thread sets four attributes: ``known`` has the others' digests by
-    log index, ``expected`` is when a member was last about to compute the next one, ``decides`` lets the node do
-    without, and ``announced`` is what a peer's :meth:`announce` has returned. The thread that applies calls the other
-    methods, and sets the last ``difference`` and ``unready_until``.
+    ``build`` names this node's SQLite. Times are monotonic seconds. The loop thread sets these attributes:
+
+    - ``known`` has the digests that other members have sent, by log index.
+    - ``expected`` is the last time at which another member seemed about to compute the next digest.
+    - ``decides`` means that no member can confirm results, so this node commits its own without confirmation.
+    - ``announced`` is the reference that a peer has named in its handshake (:meth:`announce`).
+
+    The thread that applies calls the other methods, and sets these:
+
+    - ``difference`` describes the last entry for which this node has computed another result.
+    - ``unready_until`` is the time until which the node is not ready, after repeated differences.
     """
 
     def __init__(self, build: str, machine: StateMachine) -> None:
         self.build = build
         self._machine = machine
-        self._waiting = 0, -inf
+        self._waiting = 0, -inf  # the index of the entry that last waited for a digest, and when that wait began
         self.known: dict[int, frozenset[bytes]] = {}
         self.expected = self.unready_until = -inf
         self.decides = False
@@ -68,7 +78,10 @@ class Confirmation:
         return not self.needed or self.decides or index in self.known
 
     def must_wait(self, index: int, payload: bytes) -> bool:
-        """Return whether an entry has SQL and lacks its digest. Raises Unconfirmed if that seems not to come."""
+        """Return whether the entry must wait, because it has requests and no member has sent its digest yet.
+
+        Raises Unconfirmed once no digest has been in prospect for PATIENCE_SECONDS.
+        """
         if self.is_ready(index) or not payload or not requests_in(payload):
             return False
         if self._waiting[0] != index:

@@ -1,4 +1,7 @@
-"""The note that names the SQLite which has built the file's indexes, so that a start with another rebuilds them."""
+"""A file that records which SQLite has built the database's indexes.
+
+A node that starts with another SQLite rebuilds the indexes whose entries SQLite computes.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ UNKNOWN = "another program"
 
 
 def forget(config: NodeConfig) -> None:
-    """Note that any SQLite may have built the indexes. Raises OSError."""
+    """Record that it is unknown which SQLite has built the indexes, so that a start rebuilds them. Raises OSError."""
     _write(config, UNKNOWN)
 
 
@@ -52,7 +55,8 @@ def rebuild_if_needed(config: NodeConfig, machine: StateMachine, build: str, *, 
 
 def _rebuild(config: NodeConfig, machine: StateMachine) -> None:
     logger.info("node %s rebuilds the indexes of %s for its SQLite", config.address, config.name)
-    forget(config)  # the former SQLite may come back after a crash
+    # Clear the note first. After a crash, the former SQLite may be installed again, and must not trust these indexes.
+    forget(config)
     machine.replacer.rebuild_indexes()
 
 

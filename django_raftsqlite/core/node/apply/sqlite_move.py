@@ -23,10 +23,16 @@ from ..telemetry.measures import newest, read_last_backup
 from .applier import Applier
 
 DIGESTS_AT_ONCE = 256
+"""The most digests in one answer."""
 ASK_INTERVAL_SECONDS = 0.25
+"""The time after which a node that needs digests repeats its request to the voters."""
 DECIDE_AFTER_SECONDS = 2.0
-"""How long a leader whose majority has another SQLite waits for a reference member, before it does without."""
-BACKUP_RETRY_SECONDS = 60.0  # the first pause before the backup after a switch is tried again; it doubles
+"""How long a node waits for a voter with the reference SQLite, once a majority of the voters has another SQLite.
+
+After that, the leader commits its own results without confirmation. So may any node whose SQLite all voters share.
+"""
+BACKUP_RETRY_SECONDS = 60.0
+"""The first pause between two attempts at the backup that follows a change of the reference. Each pause doubles."""
 
 
 def _reports_of_sound_voters(view: RaftView, reports: Mapping[str, MemberReport]) -> list[MemberReport]:
@@ -41,8 +47,9 @@ class SqliteMove(NodePart):
     """The exchange of the digests that :class:`~.confirmation.Confirmation` needs, and the leader's decisions.
 
     A node that needs confirmations keeps one request open with each voter, which answers when it has committed the
-    entry. Any voter will do, since it has either the reference or a confirmation. ``asked`` has the open requests of
-    others. Owned by the loop thread.
+    entry. Any voter will do, because it has either run the entry with the reference SQLite, or had its own result
+    confirmed. ``asked`` has the open requests of other members: the first log index that each wants. Owned by the
+    loop thread.
     """
 
     prefix = "node.digests_"
@@ -61,11 +68,11 @@ class SqliteMove(NodePart):
         self.backups = Events([partial(back_up, config)] if back_up else [], name=config.name.name)
         self._backup_due = -inf
         self._backup_pause = BACKUP_RETRY_SECONDS
-        self._followed: tuple[int, Reference] | None = None
-        self._proposed: object = None
-        self._next = 0
+        self._followed: tuple[int, Reference] | None = None  # the protocol and the reference that were last acted on
+        self._proposed: object = None  # what _choose() last wanted, so that it proposes each change only once
+        self._next = 0  # the log index after the last one that an answer has covered
         self._ask_due = -inf
-        self._unaided_since = inf
+        self._unaided_since = inf  # since when no voter with the reference could help; see DECIDE_AFTER_SECONDS
         self.asked: dict[str, int] = {}
         applier.on_publish = self._on_publish
 
@@ -105,7 +112,11 @@ class SqliteMove(NodePart):
             self._unaided_since = inf
 
     def _choose(self, view: RaftView, reports: Mapping[str, MemberReport], reference: Reference) -> None:
-        """Propose the SQLite that a majority has as the reference, and whether any member has another."""
+        """As the leader, propose a new reference if the present one is outdated.
+
+        The reference should name the SQLite that a majority of the voters has, and say whether the cluster is still
+        moving, that is, whether any member has another SQLite.
+        """
         builds = self._builds(view, reports)
         build = reference.build or self._confirmation.build
         build = self._confirmation.build if self._confirmation.decides else build
@@ -132,7 +143,7 @@ class SqliteMove(NodePart):
                 self.backups.emit(switched)
 
     def _watch(self, view: RaftView, reports: Mapping[str, MemberReport], reference: str, *, leads: bool) -> None:
-        """Tell the confirmation whether a digest is to be expected, or whether this node must do without."""
+        """Tell the confirmation whether a digest is on its way, or whether this node must commit without one."""
         confirmation = self._confirmation
         applied = self._applier.applied.index
         now = monotonic()
@@ -162,7 +173,7 @@ class SqliteMove(NodePart):
         voters = view.members.voters
         builds = self._builds(view, reports)
         others = {each for each, build in builds.items() if build != reference}
-        # Among voters that are alike, any has the leader's result.
+        # If all voters have this node's SQLite, its results equal the leader's. So it may decide even as a follower.
         alike = all(builds.get(each) == self._confirmation.build for each in voters)
         unaided = (leads or alike) and not has_witness and view.members.quorum(others)
         self._unaided_since = min(self._unaided_since, now) if unaided else inf
@@ -195,7 +206,7 @@ class SqliteMove(NodePart):
                 self._raft.send(peer, DigestExchange(type="node.digests_wanted", index=self._next))
 
     def _try_again(self) -> None:
-        """End the applier's wait, unless that follows a request's failure, which may have crashed processes."""
+        """Have the applier retry its entry now, unless a request in it has failed: a retry could crash again."""
         if (stuck := self._applier.stuck) is None or stuck.work is None:
             self._applier.try_again()
 

@@ -75,7 +75,9 @@ class PageWriter:
         except FileNotFoundError:
             pass
         except OSError:
-            (self._folder / NAME).unlink()  # which the readers of an endless lease notice within a lease's length
+            # The page cannot be cleared, so delete it and wait until any lease has run out. Processes that read under
+            # an endless lease open the file anew once in each lease's length, and so notice that it is gone.
+            (self._folder / NAME).unlink()
             time.sleep(LEASE_MS / 1000 * CLOCK_MARGIN)
 
     def open(self) -> bool:
@@ -130,7 +132,10 @@ class PageWriter:
         return self._until > -inf and boottime() < self._until
 
     def use(self) -> int | None:
-        """Return the index that a read needs under the lease, and have that renewed; or None without a lease."""
+        """Return the log index that a read under the lease needs, or None without a lease.
+
+        The lease is marked as used, so that the host renews it.
+        """
         with self._mutex:
             if self._page is None or not self.valid:
                 return None
@@ -190,7 +195,8 @@ class PageReader:
         if (applied < needed and not may_lag) or boottime() + trusted.ahead >= until:
             return False
         if until == inf and boottime() - trusted.mapped_at > LEASE_MS / 1000:
-            # The next host could not end this lease if the file had been deleted or moved.
+            # The lease is endless, so check now and then that the file is still this page. If the file was deleted
+            # or moved, the next host cannot reach this mapping to end the lease.
             return self._map_anew(key, trusted.ahead) and self.is_current()
         if not trusted.page[_USED]:
             trusted.page[_USED] = 1
@@ -199,7 +205,8 @@ class PageReader:
     def trust(self, key: int, ahead: float) -> None:
         """Trust the page while it shows ``key``, which the host has named after a read barrier.
 
-        ``ahead`` is at least the lead of the host's clock, which differs from this process's in a time namespace.
+        ``ahead`` is an upper bound of the seconds by which the host's clock is ahead of this process's. The two
+        clocks differ if the processes are in different time namespaces.
         """
         trusted = self._trusted
         if trusted is not None and trusted.key == key:

@@ -59,11 +59,15 @@ def _headers(store: ArchiveStore, archive: bytes) -> Iterator[bytes]:
 
 
 def require_plain(store: ArchiveStore, *, remembered: bool = False, thorough: bool = True) -> None:
-    """Raise UnusableKey unless a plain file may be stored. A ``thorough`` look covers other databases' files."""
+    """Raise UnusableKey unless an unencrypted file may be stored.
+
+    ``remembered`` means that the caller already knows that the site has encrypted. A ``thorough`` check also reads
+    the beginnings of segments, and looks at the files of the other databases in the same storage.
+    """
     if TURNED_OFF in (names := store.names()):
         return
     encrypts = remembered or holds_encrypted(store, names, thorough=thorough)
-    with suppress(Exception):  # the credentials need only cover this database's folder
+    with suppress(Exception):  # the credentials may not permit reading other databases' folders
         for other in store.siblings() if thorough else ():
             encrypts = encrypts or (TURNED_OFF not in (names := other.names()) and holds_encrypted(other, names))
     if encrypts:

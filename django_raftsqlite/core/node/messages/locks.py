@@ -13,11 +13,11 @@ from ...sqlite.entry import RowLock
 from ...sqlite.lock_modes import EVERYTHING
 
 MAX_LOCKS = 2000
-"""The most locks in one message. The lock manager runs on the thread that sends heartbeats."""
+"""The most locks in one message. The lock manager runs on the thread that sends heartbeats, and must not stall it."""
 ID_LENGTH = 8
-"""The length of a transaction's id, with which the name of its owner begins."""
+"""The number of characters in a transaction's id. The ``name`` of an :class:`Owner` begins with that id."""
 JOB_WORK = 1000
-"""The work from which a transaction counts as large. A row counts 1, and a statement 10."""
+"""The amount of work from which a transaction counts as large (a *job*). A row counts 1, and a statement 10."""
 WORK_UNIT = 100
 """The unit of an :class:`Owner`'s ``work``. It is coarse, so that small transactions rank alike in a deadlock."""
 EXPIRED = "its row locks expired while its process was stalled or cut off"
@@ -56,25 +56,32 @@ class Action(IntEnum):
     """What a request asks of the lock manager."""
 
     WAIT = 0
-    """Grant the locks in their order, then the ids. Rather than wait with an outdated row, list the granted ones."""
+    """Grant the locks in their order, and then the ids, waiting where necessary.
+
+    If the request would have to wait, but a row that it has got was written after ``applied``, answer at once with
+    the locks granted so far. The statement must run again, and may then not need the others.
+    """
     WAIT_WITH_BACKOFF = 1
-    """The same for a migration, which is told whenever it begins to let new transactions pass."""
+    """As WAIT, for a migration. It also gets OUTLASTED whenever its wait for a table lets new transactions pass."""
     NOWAIT = 2
     """Grant all locks at once, or none."""
     SKIP = 3
-    """Grant the first ``limit`` free groups of locks, and list the obstacles of the groups before them."""
+    """Grant the first ``limit`` groups of locks that are free, and list what was in the way of each skipped group."""
     LIST = 4
     """List the locks of all other transactions, for the holder of the write lease."""
     REPORT = 5
-    """Take over some locks that an earlier leader has granted."""
+    """Accept some of the locks that an earlier leader has granted to the owner. More messages follow."""
     CONFIRM = 6
-    """Take over the last of those."""
+    """As REPORT, for the last message. The leader then knows all of the owner's locks."""
     RELEASE = 7
     """Release all locks."""
 
 
 class Ids(NamedTuple):
-    """A request for ``size`` consecutive ids, from ``first`` on at least. With size 0, all lower ids are in use."""
+    """A request for ``size`` consecutive ids of ``table``, of which none is below ``first``.
+
+    With the size 0, it asks for no id, and only says that the ids below ``first`` are in use.
+    """
 
     table: str
     first: int
@@ -84,12 +91,15 @@ class Ids(NamedTuple):
 class LockCall(NamedTuple):
     """A request to the lock manager. It has no further effect if it is sent again with the same ``number``.
 
-    - ``term`` is that of the leader that knows the owner's locks, or 0 if it has none.
+    - ``term`` is the term of the leader that knows the owner's locks, or 0 if the owner has no locks.
     - ``granted_at`` is the leader's last log index at the owner's last grant.
-    - ``reduced`` has the locks that get a weaker mode first. The mode 0 releases one.
+    - ``reduced`` has locks that the owner gives up or weakens before the request is served, each with the mode that
+      is to remain. The mode 0 releases the lock.
     - ``lease`` is the id under which the owner holds the write lease.
+    - ``applied`` is the log index of the state on which the statement has run. With 0, WAIT never answers early.
     - ``groups`` has the number of locks in each group, for SKIP. Rows written after ``applied`` are skipped.
-    - ``leader`` is the term of the only leader that may accept a report, whose pieces belong together.
+    - ``leader`` is set in a report, to the term of the leader for which it is meant. A report may take several
+      messages, and all of them must reach the same leader.
     - ``is_new`` marks a transaction without locks, which queues behind those that wait for whole tables.
     """
 
@@ -174,9 +184,10 @@ class LockAnswer(NamedTuple):
 class Access(NamedTuple):
     """What a write needs of the lock manager at the moment when it enters the log.
 
-    No other transaction may have the ``locks``. The holder of the write lease instead names the LIST that it has
-    respected, by the answer's ``term`` and ``others``. A COMMIT has a ``number`` if its ``owner`` holds locks, and
-    then releases them.
+    The write is refused if another transaction has a lock that conflicts with ``locks``. The holder of the write
+    lease has already avoided the others' locks, which it got by a LIST request. It sets ``term`` and ``others`` from
+    that answer, and is admitted without a comparison if no lock has been granted to others since. A COMMIT has a
+    ``number`` if its ``owner`` holds locks, and then releases them.
     """
 
     locks: Sequence[RowLock] = (EVERYTHING,)
@@ -197,7 +208,10 @@ ANY_TABLE = Access()
 
 
 class Wait(NamedTuple):
-    """An edge of the wait-for graph, between the ids of two transactions. Without a ``holder``, it is DEFERRED."""
+    """An edge of the wait-for graph: the transaction with the id ``waiter`` waits for the one with the id ``holder``.
+
+    ``holder`` is empty if the waiter waits for the write lease to end, or for a new leader to get all reports.
+    """
 
     waiter: str
     holder: str

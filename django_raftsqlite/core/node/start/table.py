@@ -17,7 +17,7 @@ class Log(Enum):
     EMPTY = auto()
     """There is no log, or it names no cluster. The disk is new, or it was lost."""
     LOST = auto()
-    """The same, but the folder still lists other members."""
+    """As EMPTY, but the folder still lists other members."""
     UNMOUNTED = auto()
     """A deploy has finished on this machine, but the database and the node's folder are missing."""
     ALONE = auto()
@@ -88,7 +88,7 @@ class Caller(Enum):
     SUCCESSOR = auto()
     """The node that has replaced the log's cluster by `raft recover`."""
     CERTIFICATE = auto()
-    """A node that the log does not list, with only a certificate. It may have been removed, and keeps that."""
+    """A node that the log does not list, and that has shown only a certificate. A removed node still has its own."""
 
 
 class Course(Enum):
@@ -109,7 +109,7 @@ class Course(Enum):
     DISTRUST = auto()
     """Serve nothing until a healthy member's copy has replaced the file."""
     SET_ASIDE = auto()
-    """Keep the file's content aside, and then do the same."""
+    """Keep the file's content aside, and then go on as for DISTRUST."""
 
 
 class Obstacle(Enum):
