@@ -1,4 +1,8 @@
-"""The statements that replace a transaction's pinned writes: neighbours of one shape become one of many rows."""
+"""The merging of a write set's neighbouring writes into statements of many rows, which are quicker to replay.
+
+This works on each write's rewritten form (``Pinned``): SQL that names the changed rows and their new values. Writes
+have the same *shape* if those forms differ only in their values, as a loop's INSERTs into one table do.
+"""
 
 from __future__ import annotations
 
@@ -11,16 +15,23 @@ from ...sqlite.sql.table_keys import values_clause
 from ...sqlite.text import target_table
 
 MAX_ROWS = 500
+"""The most rows in one merged statement."""
 MAX_PARAMETERS = 4000
-"""The size of a merged statement. With a short text that recurs, SQLite prepares the statement only once."""
+"""The most parameters in one merged statement, unless a single row has more.
+
+Both limits keep the SQL short and make the same text recur, so that SQLite prepares it only once.
+"""
 
 
 def merged(writes: Iterable[tuple[Statement, Pinned]]) -> Iterator[Statement]:
-    """Yield statements that make the changes of some writes, each given with its row-local pinned form.
+    """Yield statements that make the same changes as ``writes``: pairs of an original and its rewritten form.
 
-    The rows keep their order wherever it can matter, since such a write is pinned as an INSERT or an upsert. The
-    values hold all that each write's clock and seed have decided. A row-local write depends on no other table, so
-    each table's writes become neighbours.
+    All writes must be row-local, that is, depend on no rows but their own. Merging them is safe for three reasons:
+
+    1. Such a write depends on no other table. So the writes can be grouped by table, each table's in their order.
+    2. Where the order of rows can matter, the rewritten form is an INSERT or an upsert, which keeps that order.
+    3. The values already hold whatever a write's clock and random seed have decided. So a merged statement can use
+       the clock and seed of its first write.
     """
     by_table: dict[str, list[tuple[Statement, Pinned]]] = {}
     for write in writes:

@@ -38,17 +38,26 @@ from ..waiting.deadline import RETRY_SECONDS, Deadline, wait_for_write_lock
 logger = logging.getLogger("django_raftsqlite.statements")
 
 CALL_SECONDS = 2.0
-"""The longest wait in one call to the host, whose thread would otherwise outlive a process that has ended."""
+"""The most seconds that one call to the host waits for a lock. A longer wait is made of several calls.
+
+Without this limit, the host's thread that serves the call would go on waiting after the caller's process has ended.
+"""
 SHORT_WAIT_SECONDS = 0.02
-"""The time for which a waiter may keep its private view."""
+"""The seconds for which a statement waits for a lock before ``on_wait`` is called, which frees its private view."""
 RELEASE_SECONDS = 0.5
-"""The longest time that a ROLLBACK waits for the release of its row locks."""
+"""The most seconds that a ROLLBACK waits for the release of its row locks. Locks that are not released expire."""
 PARENT_WAITS = 3
-"""The waits after which a COMMIT keeps its parents in their order, since it may never find all of them free."""
+"""How often a COMMIT waits for one parent row without holding the others. See :meth:`RowLocks.acquire_parents`."""
 MAX_SENT_KEYS = 500
-"""The most keys of the others in one table that go to the host with each write. More count as the whole table."""
+"""The most keys of other transactions' locks in one table that are sent to the host with each write.
+
+If others have more locks in a table, the host is told that they have the whole table.
+"""
 NEWEST = 2**62
-"""The log index of a caller that needs no floors, since its base or apply makes sure that it misses nothing."""
+"""A value for ``applied`` above every real log index, so that no row counts as written after the caller's state.
+
+It serves callers for which something else detects a changed row: a serializable transaction's base, or apply.
+"""
 
 _Key = tuple[str, int]
 _FREE = LockAnswer(Reply.GRANTED)
@@ -79,44 +88,73 @@ def still_locked(holder: str) -> LeaseTimeout:
 class RowLocks:
     """The locks that one transaction holds. The class implements :class:`~...node.rows.renewals.LockOwner`.
 
-    While the transaction has the write lease, nobody else gets a lock. It then takes free rows without asking, and
-    those locks are *unreported* until :meth:`flush`. It never waits then, but gets RowLocked. It may even hold a
-    table *in passing*, for a large statement that has met none of the others' rows there. Those rows stay theirs.
+    Normally the transaction asks the leader's lock manager for each lock. While it has the write lease, no other
+    transaction gets a new lock, and the rules are different:
 
-    The transaction's thread owns the object. The thread that renews the locks calls only the protocol's methods.
-    The mutex guards what a report reads, so that no grant of an earlier leader is added behind a report.
+    - :meth:`begin_lease` fetches the list of the other transactions' locks.
+    - A row that is not on the list is locked without asking. Such a lock is *unreported* until :meth:`flush`.
+    - For a row on the list, the transaction asks but never waits. If the row is still locked, RowLocked is raised.
+    - A large statement that has met none of the listed rows may hold its table *in passing*. That locks all of the
+      table except the rows on the list, which stay with their owners.
+
+    The transaction's thread owns the object. The thread that renews the locks calls only the methods of LockOwner.
+    The mutex guards what a report to a new leader reads. Once a report has begun, a late grant from an earlier leader
+    is rejected, since the report would lack that lock.
     """
 
     def __init__(self, node: Node, activity: Activity, deadline: Deadline) -> None:
         self.name = _owner_name(activity.id)
+        # The lock manager's answer that said that the locks are lost, or None while they are held.
         self.lost: LockAnswer | None = None
         self.waited = 0.0  # the seconds spent in calls to the lock manager
-        self.flushed_floor = 0  # the highest floor of a lock that was unreported
-        self.statement_mark = 0  # the length of the journal before the current statement
-        self.contended: Mapping[str, Sequence[int]] = {}  # under the lease: the others' keys, by table
-        self.has_company = False  # whether others have got locks between two of this transaction's grants
+        # The highest floor that flush() has learned in this session. The floor of a lock is the last log entry that
+        # may have written its row.
+        self.flushed_floor = 0
+        # A *mark* is a length of _journal. This one separates earlier statements' locks from the current one's.
+        self.statement_mark = 0
+        # Under the lease, the keys that other transactions hold or await, by table. Otherwise empty.
+        self.contended: Mapping[str, Sequence[int]] = {}
+        # Whether other transactions have got locks between two of this transaction's grants.
+        self.has_company = False
         self._node = node
         self._deadline = deadline
         self._activity = activity
         self._mutex = threading.Lock()
         self._numbers = count(1)
+        # The mode of each lock that the transaction has, by table and key. No mode is 0.
         self._held: dict[_Key, int] = {}
-        self._granted: dict[_Key, int] = {}  # those modes as the lock manager knows them
+        # The modes that the lock manager has granted, less those given up since. Unreported locks are missing.
+        self._granted: dict[_Key, int] = {}
+        # The locks that were taken under the lease, and that flush() has yet to ask for.
         self._unreported: list[_Key] = []
-        self._passing: list[_Key] = []  # the unreported tables in which others have rows
-        self._journal: list[tuple[_Key, int]] = []  # each change of a mode, with the mode before
-        self._reduced: list[RowLock] = []  # for the next request
+        # The tables that are held in passing. They are unreported too.
+        self._passing: list[_Key] = []
+        # Each lock that was taken, with the mode that was held before (0 for none), so that it can be undone.
+        self._journal: list[tuple[_Key, int]] = []
+        # The granted locks that were given up or weakened, with their new modes. The next request sends them.
+        self._reduced: list[RowLock] = []
+        # For each table, the id after those that the transaction last got or reported. A new leader is told these.
         self._next_ids: dict[str, int] = {}
-        self._term = 0  # of the last grant
-        self._granted_at = 0  # the log index of that grant
-        self._grants_to_others = 0  # by then
+        # The term of the leader that knows the granted locks, or 0 before the first grant.
+        self._term = 0
+        # The end of the leader's log at the last grant.
+        self._granted_at = 0
+        # How many locks the leader had granted to other transactions at the last grant. If the next grant brings
+        # another count, has_company becomes true.
+        self._grants_to_others = 0
         self._reporting = 0  # the term of the last report that has begun
         self._reported = 0  # the term of the last report that has ended
+        # Whether the lock manager may know this owner, so that release() must send a message.
         self._has_asked = False
+        # Whether the owner is registered with the thread that renews locks.
         self._is_renewed = False
+        # True from the preparation of a COMMIT that releases the locks until the next grant.
         self._is_committing = False
+        # The id under which the transaction holds the write lease. Empty without the lease.
         self._lease = b""
+        # The lock manager's list of the others' locks, or _FREE if this session has not asked for one.
         self._listed = _FREE
+        # The tables and keys on that list.
         self._others: set[_Key] = set()
 
     def __bool__(self) -> bool:
@@ -135,7 +173,10 @@ class RowLocks:
     # ---- taking locks
 
     def missing(self, locks: Iterable[RowLock]) -> list[RowLock]:
-        """Return those locks that are not held."""
+        """Return those of ``locks`` that the transaction still needs, in order and without duplicates.
+
+        A table that is held in passing does not cover a row that another transaction may hold.
+        """
         distinct = dict.fromkeys(locks)
         if not self._passing:
             return _not_covered(distinct, self._held)
@@ -146,7 +187,10 @@ class RowLocks:
         return [lock for lock in distinct if lock in uncovered]
 
     def had_before_statement(self, locks: Sequence[RowLock]) -> bool:
-        """Return whether an earlier statement may have locked what one of some locks stands for."""
+        """Return whether an earlier statement may have locked the row, value or table of one of ``locks``.
+
+        The answer errs towards True. It is always True if ``locks`` has a whole table.
+        """
         if any(lock.key == WHOLE for lock in locks):
             return True
         keys = {lock[:2] for lock in locks}
@@ -155,7 +199,7 @@ class RowLocks:
         return any(map(self._held.__contains__, keys))
 
     def hold_passing(self, tables: Iterable[RowLock]) -> None:
-        """Take some tables without the rows that others have there. Needs the lease."""
+        """Lock ``tables`` except for the rows that other transactions have locked there. Needs the write lease."""
         self._passing += self._hold(tables)
 
     def acquire(
@@ -166,9 +210,14 @@ class RowLocks:
         on_wait: Callable[[], object] | None = None,
         applied: int = 0,
     ) -> LockAnswer:
-        """Take some locks in their order, and then some ``ids``. ``on_wait`` is called before a long wait.
+        """Take ``locks`` in their order, and then get ``ids``. Return the lock manager's answer.
 
-        If the floor is above a given ``applied``, some may be missing, since the statement must run again.
+        ``on_wait`` is called once a wait has lasted for SHORT_WAIT_SECONDS, and again while it goes on.
+
+        ``applied``, unless it is 0, is the log index of the state that the statement has seen. If the answer's floor
+        is higher, a row may have changed since, and the statement must run again. The lock manager may then have
+        granted only the first locks, rather than wait for rows that the next run may not need.
+
         Raises RowLocked, LeaseTimeout, TransactionConflict, Ended, Unavailable and HostLost.
         """
         wanted = self.missing(locks)
@@ -192,9 +241,12 @@ class RowLocks:
     def acquire_free(
         self, groups: Sequence[Sequence[RowLock]], limit: int, applied: int
     ) -> tuple[list[RowLock | None], int]:
-        """Take the first ``limit`` free groups of locks. A row that was written after ``applied`` is not free.
+        """Take the first ``limit`` of the ``groups`` whose locks are all free, and skip the others without waiting.
 
-        Return the obstacle of each group that was examined, or None if it was taken, and the floor of those.
+        A row that was written after the log index ``applied`` does not count as free.
+
+        Return a list and the highest floor of the taken locks. The list has one item for each group that was
+        examined: None if the group was taken, or else the lock that was in the way.
         """
         first = self.missing(lock for group in groups[:limit] for lock in group)
         if not first or (self._lease and not any(map(self.may_be_held, first))):
@@ -211,7 +263,17 @@ class RowLocks:
         return obstacles, floor
 
     def acquire_parents(self, parents: Sequence[RowLock]) -> None:
-        """Take the shared locks of a COMMIT. It holds none while it waits, since others lock them in any order."""
+        """Take a COMMIT's shared locks on the rows to which its new foreign keys refer.
+
+        Other transactions lock those rows in any order, so holding one while waiting for another invites a deadlock.
+        With the parents A and B, of which B is locked:
+
+        1. Try both without waiting. A is granted, and B is not.
+        2. Give A up, and wait for B.
+        3. Try both again. If A is locked by now, give B up, and wait for A.
+
+        That might never end. So after PARENT_WAITS waits, the parents are locked in order and kept.
+        """
         mark = self.begin_statement()
         parents = self.missing(parents)
         waits = PARENT_WAITS if len(parents) > 1 else 0
@@ -226,12 +288,16 @@ class RowLocks:
         self.acquire(parents)
 
     def verify(self, needed: Iterable[RowLock]) -> None:
-        """Raise TransactionConflict unless some locks are held. Without the lease, the lock manager must know it."""
+        """Raise TransactionConflict unless the transaction holds all ``needed`` locks.
+
+        Without the write lease, only locks that the lock manager has granted count.
+        """
         for table, key, mode in _not_covered(needed, self._held if self._lease else self._granted):
             if mode != PROBE:
                 raise rolled_back(f"it has lost its lock on {describe_key(table, key)} (please report this bug)")
 
     def _hold(self, locks: Iterable[RowLock]) -> list[_Key]:
+        """Record ``locks`` as held, and return their keys. A probe only waits for a writer, and is never held."""
         keys = []
         for table, number, mode in locks:
             key = table, number
@@ -245,12 +311,15 @@ class RowLocks:
     # ---- freeing locks
 
     def begin_statement(self) -> int:
-        """Set :attr:`statement_mark` to the present, and return it."""
+        """Let the locks that are taken from now on count as the current statement's. Return the new mark."""
         self.statement_mark = len(self._journal)
         return self.statement_mark
 
     def reduce(self, mark: int, needed: Iterable[RowLock] = ()) -> None:
-        """Give up the locks that were taken since ``mark``, unless they are ``needed``. The next request says so."""
+        """Give up the locks that were taken since ``mark``, unless they are ``needed``.
+
+        The lock manager learns of this with the next request, or by :meth:`send_reductions`.
+        """
         kept = {key for lock in needed if lock.mode != PROBE for key in (lock[:2], (lock.table, WHOLE))}
         with self._mutex:
             for key in self._undo(mark, kept):
@@ -259,9 +328,10 @@ class RowLocks:
                     self._reduced.append(RowLock(*key, mode))
 
     def retake(self, mark: int, statements: Iterable[Sequence[RowLock]]) -> list[int]:
-        """Replace the locks since ``mark`` by those of some statements, and return each one's mark. Needs the lease.
+        """Replace the locks taken since ``mark`` by new ones, given for each of some ``statements``. Needs the lease.
 
-        What the lock manager has granted stays, and counts as taken by the current statement.
+        This is how large statements exchange their table locks for row locks. Return the mark before each statement's
+        locks. A replaced lock that the lock manager has granted stays held, and counts as the current statement's.
         """
         undone = self._undo(mark)
         marks = []
@@ -273,7 +343,7 @@ class RowLocks:
         return marks
 
     def _undo(self, mark: int, kept: Container[_Key] = ()) -> dict[_Key, None]:
-        """Return to the modes that were held at ``mark``, except for the ``kept`` keys. Return the other keys."""
+        """Return to the modes that were held at ``mark``, except for the ``kept`` keys. Return the keys undone."""
         changes = self._journal[mark:]
         undone = dict[_Key, None]()
         self._journal[mark:] = [change for change in changes if change[0] in kept]
@@ -300,7 +370,10 @@ class RowLocks:
     # ---- the write lease
 
     def begin_lease(self, session: WriteSession, *, is_new: bool) -> None:
-        """Learn which rows the others have, for a session that has just begun. A failure ends the session."""
+        """Learn which locks other transactions have, for a write session that has just begun.
+
+        ``is_new`` marks a transaction that has no locks yet. If this method fails, it rolls the session back.
+        """
         self._lease = session.claim
         self.flushed_floor = 0
         self._listed = _FREE
@@ -319,18 +392,21 @@ class RowLocks:
 
     @property
     def is_listed(self) -> bool:
-        """Whether the session relies on one leader's list of the others' locks."""
+        """Whether the session has fetched the list of the others' locks. Only the leader that gave it accepts it."""
         return self._listed is not _FREE
 
     def may_be_held(self, lock: RowLock) -> bool:
-        """Return whether another transaction had or awaited a lock when the session began."""
+        """Return whether another transaction may hold ``lock``, by the list from the start of the session."""
         others = self._others
         if lock.key == WHOLE and lock.table in self.contended:
             return True
         return lock[:2] in others or (lock.table, WHOLE) in others or EVERYTHING[:2] in others
 
     def flush(self, *, passing: bool = True) -> None:
-        """Ask for the unreported locks, and for the tables held in ``passing``. Raises like :meth:`acquire`."""
+        """Ask the lock manager for the unreported locks, without waiting. Raises like :meth:`acquire`.
+
+        Unless ``passing`` is false, that includes the tables that are held in passing.
+        """
         if passing:
             self._unreported += self._passing
             self._passing = []
@@ -363,7 +439,12 @@ class RowLocks:
     # ---- COMMIT
 
     def access(self, parents: Sequence[RowLock] = (), *, releases: bool = True) -> Access:
-        """Return what a write must tell the lock manager. Without the lease, it needs the ``parents`` of its rows."""
+        """Return what the lock manager must check when this transaction's write enters the log.
+
+        Under the lease, that names the list of the others' locks that the transaction has respected. Otherwise it has
+        those ``parents`` (shared locks on referenced rows) that are not held yet. With ``releases``, the write also
+        frees the transaction's locks.
+        """
         number = next(self._numbers) if releases and self._granted else 0
         self._is_committing = self._is_committing or bool(number)
         if self._lease:
@@ -375,7 +456,10 @@ class RowLocks:
         return self._call(Action.WAIT, ())
 
     def committed(self) -> None:
-        """Note that a COMMIT has released the locks, unless they were reported to another leader meanwhile."""
+        """Note that a COMMIT has freed the granted locks, so that :meth:`release` need not send a message.
+
+        It still sends one if nothing was granted, or if the locks were reported to a newer leader meanwhile.
+        """
         with self._mutex:
             self._has_asked = self._has_asked and (not self._granted or self._reporting > self._term)
             self._granted = {}
@@ -391,12 +475,16 @@ class RowLocks:
         is_held: bool = False,
         **fields: Any,
     ) -> LockAnswer:
-        """Send a request until its final answer, and record what that grants."""
+        """Send a request until its final answer, and record what that grants.
+
+        ``is_held`` means that the transaction has taken the ``locks`` already, under the lease.
+        """
         self.check()
         if action is not Action.LIST:
             self._start_renewals()
         if locks and len(self._reduced) > MAX_LOCKS:
-            self.send_reductions()  # a later one would take a lock away that this request gets
+            # Send them all first. A reduction that followed this request could take away a lock that it gets.
+            self.send_reductions()
         reduced = self._reduced[:MAX_LOCKS]
         self._reduced = self._reduced[MAX_LOCKS:]
         fields |= {"number": next(self._numbers), "term": self._term if self._granted else 0, "lease": self._lease}
@@ -464,10 +552,14 @@ class RowLocks:
                 time.sleep(RETRY_SECONDS)
 
     def _loses_only_its_place(self, answer: LockAnswer) -> bool:
-        """Return whether an owner has expired before it got any lock. The transaction then goes on with another."""
+        """Return whether ``answer`` says that the owner has expired, although it holds no lock yet.
+
+        Only its place in a queue is lost then. So the transaction goes on, and asks again under a new owner name.
+        """
         return answer.text == EXPIRED and not self._held
 
     def _accept(self, call: LockCall, answer: LockAnswer, *, is_held: bool) -> bool:
+        """Record the locks and ids of a grant. Return False if it is from an outdated leader, and so is void."""
         locks = list(answer.locks if answer.locks and call.action is Action.WAIT else call.locks)
         if call.action is Action.SKIP:
             examined = _examined(locks, call.groups, call.limit, answer)
@@ -525,7 +617,9 @@ class RowLocks:
                 return
         with self._mutex:
             self._reported = max(self._reported, term)
-            if not self._is_committing:  # A copy of the COMMIT may free the locks, even if the first was refused.
+            # During a COMMIT, keep the old term. A resent copy of the COMMIT may still free the locks, even if the
+            # first was refused.
+            if not self._is_committing:
                 self._term = max(self._term, term)
 
 
@@ -550,7 +644,7 @@ def _deferred(call: LockCall, answer: LockAnswer) -> LeaseTimeout:
 def _examined(
     locks: Sequence[RowLock], sizes: Sequence[int], limit: int, answer: LockAnswer
 ) -> Iterator[tuple[Sequence[RowLock], RowLock | None]]:
-    """Yield each group that the lock manager has examined for SKIP, with its obstacle."""
+    """Yield each group that the lock manager has examined for SKIP, with the lock in its way, or None if taken."""
     obstacles = {lock[:2]: lock for lock in answer.locks}
     start = 0
     for size in sizes[: limit + len(answer.locks)]:

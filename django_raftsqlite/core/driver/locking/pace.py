@@ -1,4 +1,14 @@
-"""The moments at which a long transaction takes the write lease, and lets waiting writers pass."""
+"""When a job (a large read committed transaction) takes the write lease, and when it lets waiting writers pass.
+
+Without the lease, a job spends time on lock requests, and on replaying its write set after others have committed.
+With the lease it saves that time, but all other writers wait. So the job *yields* the lease now and then. A yield has
+a *cost*: the seconds to report the job's locks, plus the seconds to replay its write set when it has the lease again.
+The higher that cost, the longer the job works between two yields:
+
+1. At a cost of 0.05 s, it works for at least 0.1 + 4 * 0.05 = 0.3 s.
+2. At a cost of 0.3 s, it works for at least 0.1 + 0.8 = 0.9 s, since DOUBLED_WORK_SECONDS caps the factor of 4.
+3. At a cost of 1 s, it works for at least 0.1 + 2 * 1 = 2.1 s.
+"""
 
 from __future__ import annotations
 
@@ -10,39 +20,61 @@ from ...exceptions import HostLost, Unavailable
 from ...node.api import Node
 
 WAIT_SECONDS = 0.1
-"""The time for which writers wait at least. Most transactions end sooner, and never yield while busy."""
+"""The seconds for which other writers must have waited before a busy transaction yields.
+
+Most transactions end sooner, and so never yield while they are busy.
+"""
 WORK_FACTOR = 2
-"""How many times as long as its last pause and return took a transaction works before the next."""
+"""Between two yields, a transaction works for at least WAIT_SECONDS plus this many times the cost of a yield."""
 DOUBLED_WORK_SECONDS = 0.8
-"""Up to this time, it works twice as long as that, so that cheap pauses take a smaller share of its time."""
+"""WORK_FACTOR is doubled for up to this many seconds of work, so that cheap yields take a smaller share of the time.
+"""
 QUIET_SECONDS = 0.02
-"""The time without a log entry after which the writers who have passed seem to be done."""
+"""After a yield, the other writers count as finished once no log entry has arrived for this many seconds."""
 OVERHEAD_SHARE = 0.2
-"""The share of its time that a long transaction may spend on replays and lock requests before it takes the lease."""
+"""The share of its time that a job without the lease may spend on replays and lock requests. The rest is *excess*."""
 LONE_OVERHEAD_SECONDS = 0.01
-"""The time beyond that share after which it does so if it seems to be alone. In company, that is WAIT_SECONDS."""
+"""The seconds of excess after which a job takes the lease, if it has noticed no other writer.
+
+If it has noticed one, the limit is WAIT_SECONDS, since the lease would make that writer wait.
+"""
 ESCALATED_FACTOR = 3
-"""How many times as long a large statement takes at least if its rows are recorded."""
-_SECONDS_PER_LOCK = 0.00001  # The write lease does not save this part of a request, since it reports its locks too.
-_COUNTED_REQUEST_SECONDS = 0.02  # A longer request has waited for a row.
-_COUNTED_PAUSE_SECONDS = 0.1  # A longer pause had a cause that will not recur, such as an election.
+"""The estimated time of a large statement whose rows are recorded, as a multiple of its time without recording."""
+# The part of a lock request's time that is not counted as overhead, for each lock. The write lease would not save
+# that part, since a transaction reports its locks when it yields.
+_SECONDS_PER_LOCK = 0.00001
+# The most that one statement's lock requests count as overhead. Any longer time is taken for a wait for a row.
+_COUNTED_REQUEST_SECONDS = 0.02
+# The most that giving up the lease adds to the cost of a yield. Any longer time is taken to have a cause that will
+# not recur, such as an election.
+_COUNTED_PAUSE_SECONDS = 0.1
 
 
 class JobPace:
-    """The times by which a busy transaction spends most of its time on new work, and still lets others pass.
+    """The measured times of one transaction, which decide when it takes the write lease and when it yields.
 
-    The thread that runs the transaction owns the object.
+    The aim is that a busy transaction spends most of its time on new work, and still lets other writers pass. The
+    thread that runs the transaction owns the object.
     """
 
     def __init__(self) -> None:
+        # The time since which the host has reported waiting writers, or infinity if it reports none.
         self._awaited_since = inf
+        # The time from which has_worked counts.
         self._works_since = monotonic()
+        # The estimated cost of the next yield, in seconds.
         self._cost = 0.0
-        self._pause: float | None = 0.0  # set from a pause until the return
-        self._overhead = 0.0  # on views, beyond its share
+        # The seconds that giving up the lease took at the last yield. None once the following replay has been added
+        # to them to give _cost.
+        self._pause: float | None = 0.0
+        # The seconds of replays and lock requests beyond OVERHEAD_SHARE, since the last yield. Never negative.
+        self._overhead = 0.0
+        # The time at which _overhead was last updated.
         self._counted = monotonic()
+        # Whether the transaction wants the lease back at once: its last yield was not for idleness, or was costly.
         self._was_busy = False
-        self._has_company = False  # whether other writers take row locks, or have waited for it while it idled
+        # Whether other writers were noticed: they got row locks, or the transaction yielded to them while it idled.
+        self._has_company = False
 
     @property
     def wants_lease(self) -> bool:
@@ -50,12 +82,15 @@ class JobPace:
         return self._was_busy or self._overhead > (WAIT_SECONDS if self._has_company else LONE_OVERHEAD_SECONDS)
 
     def asked(self, seconds: float, locks: int, *, has_company: bool) -> None:
-        """Record how long a statement on a view took to get its ``locks``, and whether others take row locks too."""
+        """Count the ``seconds`` in which a statement without the lease got a number of ``locks`` as overhead.
+
+        ``has_company`` says whether other transactions have got row locks too.
+        """
         self._has_company |= has_company
         self.replayed_on_view(min(max(seconds - locks * _SECONDS_PER_LOCK, 0.0), _COUNTED_REQUEST_SECONDS))
 
     def replayed_on_view(self, seconds: float) -> None:
-        """Record how long it took to replay the write set on a view."""
+        """Count the ``seconds`` of a replay on a private view as overhead, less the share that is allowed."""
         before, self._counted = self._counted, monotonic()
         allowed = OVERHEAD_SHARE * (self._counted - before)
         self._overhead = max(max(self._overhead - allowed, -WAIT_SECONDS) + seconds, 0.0)
@@ -67,12 +102,12 @@ class JobPace:
 
     @property
     def is_due(self) -> bool:
-        """Whether writers have waited long enough."""
+        """Whether to yield now: writers have waited for WAIT_SECONDS, and the transaction :attr:`has_worked`."""
         return monotonic() - self._awaited_since >= WAIT_SECONDS and self.has_worked
 
     @property
     def has_worked(self) -> bool:
-        """Whether the transaction has worked long enough to pay for another pause."""
+        """Whether the transaction has worked long enough to justify another yield."""
         work = WORK_FACTOR * self._cost
         return monotonic() - self._works_since >= WAIT_SECONDS + max(work, min(2 * work, DOUBLED_WORK_SECONDS))
 
@@ -81,11 +116,14 @@ class JobPace:
         self._awaited_since = min(self._awaited_since, monotonic()) if awaited else inf
 
     def escalated(self, seconds: float) -> None:
-        """Record the time in which a pause would run a large statement again."""
+        """Record that a large statement has locked whole tables, which makes the next yield costly.
+
+        Before a yield, that statement runs again to lock single rows. ``seconds`` is the estimated time for that.
+        """
         self._cost = max(self._cost, seconds)
 
     def paused(self, seconds: float, *, is_busy: bool) -> None:
-        """Record how long it took to yield."""
+        """Record a yield, in which giving up the lease took ``seconds``. ``is_busy`` is false for an idle one."""
         self._pause = min(seconds, _COUNTED_PAUSE_SECONDS)
         self._awaited_since = inf
         self._was_busy = is_busy or self._cost > WAIT_SECONDS
@@ -93,7 +131,11 @@ class JobPace:
         self._overhead = 0.0
 
     def replayed_under_lease(self, seconds: float) -> None:
-        """Record how long it took to replay the write set. An INSERT of values may have put that off."""
+        """Update the cost of a yield with the ``seconds`` that a replay of the write set took under the lease.
+
+        The first call after a yield sets the cost. A later call can only raise it. Such a call comes if the job went
+        on with INSERTs of values, which need no replay, so that the real replay came later.
+        """
         if self._pause is not None:
             self._cost = self._pause + seconds
             self._pause = None
@@ -103,9 +145,10 @@ class JobPace:
             self._works_since = monotonic()
 
     def let_writers_finish(self, node: Node) -> None:
-        """Wait while others go on writing, for at most as long as a return takes.
+        """After a yield, wait while log entries keep arriving, but for no longer than the cost of a yield.
 
-        A request often writes several times, and would otherwise wait for the transaction before each write.
+        A web request often writes several times. If the job took the lease back at once, the request would have to
+        wait for the job before each of its writes.
         """
         ends = monotonic() + self._cost
         index = 0
@@ -117,5 +160,5 @@ class JobPace:
                     return
 
     def stayed(self) -> None:
-        """Record that the transaction could not yield, so that it does not try again at once."""
+        """Restart the working time at an attempt to yield, so that a failed attempt is not repeated at once."""
         self._works_since = monotonic()

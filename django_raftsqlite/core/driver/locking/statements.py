@@ -28,9 +28,15 @@ from .selection import Selection
 from .write_set import NOT_ROWS, Write
 
 PROBED_RUNS = 4
-"""The runs after which a collision stands, although the row is written again and again."""
+"""The number of runs in which a write that collides with a row (on a unique value) waits for that row's writer.
+
+After these, the collision is final. Otherwise a row that is written again and again would cause reruns for ever.
+"""
 FREE_RUNS = 4
-"""The runs that do not count as waiting. A slow statement may need them although nobody is in its way."""
+"""The number of a statement's first runs whose time does not count against its deadline.
+
+A slow statement may need that many runs although nobody is in its way, and must not time out for that.
+"""
 
 _READS_MORE = re.compile(r"\b(SELECT|FROM|IN|OR|CONFLICT)\b|--|/\*", re.IGNORECASE)
 _BY_KEY = re.compile(r'INSERT INTO (.*)|(?:UPDATE (.*)|SELECT (.*) FROM "?\w+"?) WHERE (?:"\w+"\.)?"?(\w+)"? = \?')
@@ -42,21 +48,29 @@ class RolledBack(Exception):
 
 
 def dry_run(session: WriteSession, contended: Mapping[str, Sequence[int]], command: Command) -> Result:
-    """Run a command under the write lease. A large write locks single rows if it may meet ``contended`` keys."""
+    """Run a command on the speculative connection, under the write lease.
+
+    ``contended`` has the keys that other transactions have locked, by table. With them, a large write can lock single
+    rows where a lock on its whole table might meet one of those keys.
+    """
     if contended and isinstance(command, Statement) and traits(command.sql).dml:
         command = RecordRows(command, contended)
     return session.execute(command)
 
 
 class LockingStatement:
-    """One statement, with the ``outcome`` of its last dry run and the locks that were ``needed`` for that.
+    """One statement that needs row locks. The caller alternates :meth:`run` and :meth:`lock` until that returns True.
 
-    As on PostgreSQL, it works on the rows that it found at its start. A write whose rerun finds others is restricted
-    to those, which changes ``statement``. A SELECT leaves that to its :class:`~.selection.Selection`.
+    A dry run finds the locks that the statement needs. If one of those rows was written after the state that the run
+    saw, the statement must run again. As on PostgreSQL, it keeps to the rows that it found at its start. If a write's
+    rerun finds other rows, ``statement`` is replaced by SQL that is restricted to the first rows' keys. For a SELECT,
+    a :class:`~.selection.Selection` does that.
 
-    ``ids`` are those that the lock manager has given to the statement, in its ``term``. A statement waits for the
-    read level once, and then ``is_current``. It need not if it depends only on the rows that it locks, since their
-    floors make it current.
+    - ``outcome`` is the result or error of the last dry run, and ``needed`` has the locks for that run.
+    - ``ids`` are the ids that the lock manager has given to the statement, and ``term`` is that leader's term.
+    - ``is_current`` becomes true once the node is known to satisfy the read level, so that the statement waits for
+      that only once. A statement that depends only on the rows that it locks need not wait at all: each grant names
+      the last log entry that may have written its rows, and an older run is repeated.
     """
 
     outcome: Result | StatementError
@@ -68,15 +82,21 @@ class LockingStatement:
         self.ids: Ids | None = None
         self.term = 0
         self.runs = 0
-        self.free_seconds = 0.0  # of the last run, by which the statement's deadline is postponed
+        # The seconds of the last run that do not count against the deadline. See FREE_RUNS.
+        self.free_seconds = 0.0
+        # The one column by which the statement finds its row, or "" for a plain INSERT. None means that the statement
+        # may depend on rows that it does not lock, and so must wait for the read level.
         self._key = _only_key(statement.sql) if len(statement.sql) <= MAX_CACHED_LENGTH else None
-        self.needs_write_set = False  # whether it has met a row that its transaction may have written
+        # Whether the statement must run on a view with the whole write set, since earlier writes may affect it.
+        self.needs_write_set = False
         self.is_current = False
         self._locks = locks
         self.nowait = nowait
         self._action = Action.NOWAIT if nowait else Action.WAIT
         self._frees = frees  # whether the rows of earlier runs are freed if they no longer match
+        # The rows that the first run found, to which later runs keep.
         self._start: Found | None = None
+        # Whether the restricted write chooses its rows by a LIMIT, min() or max(), and so could choose others.
         self._picks = False
         self._selection: Selection | None = None
         if FOR_UPDATE_SKIP_LOCKED in statement.sql and FOR_UPDATE_SKIP_LOCKED in markers(statement.sql).values():
@@ -92,7 +112,8 @@ class LockingStatement:
         if self._start is not None and self._selection is None:
             self._select(self._start)
             if self._selection is None and len(self._start.keys) > LARGE_ROWS:
-                self._changes_scope(self._start, None)  # at once, since a run that finds new rows would be wasted
+                # Restrict a large write before it runs again, since a run that finds new rows would be wasted.
+                self._changes_scope(self._start, None)
         began = monotonic()
         try:
             self.outcome = execute(self.statement) if self._selection is None else self._selection.run(execute)
@@ -135,7 +156,12 @@ class LockingStatement:
         return self._key is None and not self.is_current
 
     def lacked_barrier(self, committed: CommittedState) -> bool:
-        """Return whether the last run must be repeated, because it may have missed a row that it does not lock."""
+        """Return whether the last run must be repeated after a wait for the read level.
+
+        A statement skips that wait if its text suggests that it only inserts rows, or finds one row by its id. The
+        run must confirm this. If ``UPDATE ... WHERE id = ?`` finds no row, for example, it locks nothing, and so no
+        grant would reveal that this node has yet to apply the row's INSERT.
+        """
         access_set = self.access_set
         rows = access_set.rows if access_set is not None and access_set.is_row_local else None
         if self.is_current or (rows is not None and not self._key):
@@ -146,7 +172,10 @@ class LockingStatement:
         return self.needs_barrier
 
     def provisional_ids(self) -> NewIds | None:
-        """Return the ids that the last run took from a counter, unless the lock manager has given them."""
+        """Return the ids that the last run took from a table's counter, unless the lock manager has granted them.
+
+        Such ids are *provisional*: another transaction may be given the same ones.
+        """
         used = self.outcome.new_ids if isinstance(self.outcome, Result) else None
         given = self.ids
         if used is None or not used.reservable or not any(_is_among(lock, used) for lock in self.needed):
@@ -176,14 +205,23 @@ class LockingStatement:
             raise
 
     def _without_provisional_ids(self, locks: Sequence[RowLock]) -> Sequence[RowLock]:
-        """Return the locks to wait for. Others may get provisional ids meanwhile, so those are only probed."""
+        """Return the ``locks`` to wait for, without claiming the provisional ids among them.
+
+        Other transactions may get those ids during the wait. So an id that another transaction may hold is only
+        probed (awaited, but not locked), and the other ids are left out.
+        """
         if not (used := self.provisional_ids()):
             return locks
         kept = (lock for lock in locks if not _is_among(lock, used) or self._locks.may_be_held(lock))
         return [lock._replace(mode=PROBE) if _is_among(lock, used) else lock for lock in kept]
 
     def _changes_scope(self, start: Found, found: Found | None) -> bool:
-        """Restrict a write whose rerun may have met new rows. Let it start over if a row that it picked is gone."""
+        """Keep a write to the rows of its first run, ``start``. Return True if that has changed its SQL.
+
+        - If a rerun has ``found`` other rows, or they are unknown, the SQL is restricted to the keys of ``start``.
+        - If the restricted write chooses its rows by a LIMIT, min() or max(), and one of them no longer matches, the
+          original SQL starts over, so that it can choose another row.
+        """
         if self.statement is self._original:
             if found is None or not set(found.keys) <= set(start.keys):
                 sql, self._picks = narrowed_write(self.statement.sql, start.columns[""], start.keys)
@@ -196,16 +234,21 @@ class LockingStatement:
         return False
 
     def wait_for(self, locks: Sequence[RowLock], applied: int, on_wait: Callable[[], object] | None = None) -> int:
-        """Take some locks of the last run, and return their floor. A large run is too costly to repeat after each."""
+        """Take ``locks``, which the last run needs, and return the last log entry that may have written their rows.
+
+        For a few locks, the lock manager may stop at a row that was written after ``applied``, so that the statement
+        runs again before it waits. A large statement is too costly to repeat so often, and waits for all its locks.
+        """
         if self._has_spare_locks:
             if not self._locks.missing(locks):
-                return 0  # finish() frees them
+                # No request is needed. finish() frees the spare locks.
+                return 0
             self._free_unmatched(locks)
         applied = applied if len(locks) <= LARGE_ROWS else 0
         return self._locks.acquire(locks, self._action, (), on_wait, applied).floor
 
     def lock_with_ids(self, used: NewIds, applied: int, on_wait: Callable[[], object]) -> bool:
-        """Do as :meth:`lock` does, but get new ids in place of those that the run has ``used``."""
+        """Do as :meth:`lock` does, and also ask for as many ids as the run has ``used``, to replace those."""
         wanted = Ids(used.table, used.first, used.last - used.first + 1)
         locks = [lock for lock in self.needed if not _is_among(lock, used)]
         self._free_unmatched(locks)
@@ -221,10 +264,14 @@ class LockingStatement:
         return self._frees and bool(self.runs > 1 or self.ids or self._selection is not None)
 
     def _free_unmatched(self, wanted: Sequence[RowLock] = ()) -> None:
-        """Free the rows of earlier runs that no longer match, or that follow a missing one of the ``wanted`` locks.
+        """Free the locks that this statement took for earlier runs, and should not hold during its next request.
 
-        The same request takes the latter again, unless it has to wait. So rows are locked in their order.
-        An id that was asked for before the first run may be another writer's by now, and is then freed too.
+        These are the locks that the last run does not need, such as on rows that no longer match. An id that was
+        granted before the first run is among them if the run has not used it.
+
+        They also include all ``wanted`` locks behind the first missing one, so that rows are always locked in order.
+        If the rows 1, 2 and 3 are wanted and only 1 and 3 are held, row 3 is freed. The next request then asks for 2
+        and 3, and does not hold 3 while it waits for 2.
         """
         if self._has_spare_locks:
             missing = set(self._locks.missing(wanted))

@@ -1,4 +1,9 @@
-"""A read committed transaction's write set: its writes, as SQL that names their rows and values."""
+"""A read committed transaction's write set: its writes, as SQL that names their rows and values.
+
+Most writes have a *rewritten form* (``AccessSet.pinned``). ``UPDATE t SET n = n + 1 WHERE n < 5``, for example,
+becomes an UPDATE that lists the keys of the rows that it found, each with its new value. A write is *row-local* if
+that form makes the same changes whatever others commit, as long as the write's own rows stay unchanged.
+"""
 
 from __future__ import annotations
 
@@ -39,9 +44,12 @@ from ..transaction import Savepoint
 from .merging import merged, pinned_statement
 
 MERGE_AT = 100
-"""The number of writes from which neighbours are merged."""
+"""The number of writes that are added before neighbouring writes are merged again."""
 MAX_BYTES = 64 * 1024 * 1024
-"""The size of the pinned values from which further writes keep their own SQL."""
+"""The limit, in bytes, on the values in all rewritten forms together.
+
+Beyond it, the transaction runs on the speculative connection, and further writes keep their original SQL.
+"""
 TOO_LARGE = "its statements or rows exceed 64 MiB"
 NOT_ROWS = AccessSet(unrepeatable="it has changed more than rows")
 """The access set of a pragma, or of a change of the schema that locks no table."""
@@ -49,16 +57,22 @@ NOT_ROWS = AccessSet(unrepeatable="it has changed more than rows")
 
 @dataclass(slots=True, eq=False)
 class Write:
-    """A write or a locking read, or several that were merged.
+    """One item of a write set: a write, a locking read, or several of them that were merged.
 
-    - ``statement`` repeats a write that has no pinned form, and ``encoded`` has the statements of a row-local one.
-    - ``ran`` is the original statement, while that is what the speculative connection has run. ``ids`` are those that
-      it got there. ``inserted`` is its new rowid, which a replay compares if no lock covers it (a virtual table).
-    - ``counted`` has the ids by which it raised a counter there, automatic or not.
-    - ``renewed`` is the access set of a large statement's run that recorded all rows.
-    - ``lock_mark`` is the point in the locks' journal to which a rollback of this write returns.
-    - ``before`` has the committed hash of each row in the access set, once that has been read.
+    - ``statement`` is the SQL that ran. A replay runs it again if the write has no rewritten form.
+    - ``lock_mark`` is the place in the journal of RowLocks before this write's locks. ROLLBACK TO returns there.
+    - ``changes_rows`` is false for a locking read.
+    - ``ran`` is the statement as the speculative connection ran it, which a COMMIT under the lease must send. It is
+      None if the write ran on a view, or has been replayed since.
+    - ``ids`` are the automatic ids that SQLite chose under the write lease, without the lock manager.
+    - ``counted`` has the ids, automatic or not, by which the write raised a table's AUTOINCREMENT counter on the
+      speculative connection.
+    - ``inserted`` is the new rowid. A replay compares it if no lock covers the row, as in a virtual table.
+    - ``renewed`` is set after a large statement, which had locked whole tables, has run again to record its rows. It
+      is the new access set, until :meth:`WriteSet.adopt_renewed` puts it in place.
     - ``undone`` says whether ROLLBACK TO undoes the statement. It is false for a pragma.
+    - ``before`` has the hash of each of ``access_set.rows`` as it is committed. It is empty until those are read.
+    - ``encoded`` caches the packed statements that repeat a row-local write. For merged writes, it is the only copy.
     """
 
     statement: Statement
@@ -86,9 +100,11 @@ class Write:
         return [pinned_statement(self.statement, pinned, pinned.values), *self.counter_statements()]
 
     def counter_statements(self) -> list[Statement]:
-        """Return the statements that use up the ids of skipped or updated rows, which the pinned form lacks.
+        """Return the statements that raise the table's counter as far as the original write did, if any are needed.
 
-        A later write that is repeated by its own SQL would otherwise get other ids than the application has seen.
+        An INSERT can use up ids without adding rows, if it skips or updates the rows with which it collides. Its
+        rewritten form would not use up those ids. A later write that is repeated by its original SQL would then get
+        other ids than the application has seen.
         """
         ids = self.counted
         if ids is None or any(lock[:2] == (ids.table, ids.last) for lock in reversed(self.access_set.locks)):
@@ -105,12 +121,15 @@ class Write:
 class WriteSet:
     """The writes of one transaction, in order. The thread that runs the transaction owns the object.
 
-    ``dependent`` has those that are not row-local. They may depend on other rows than their own, so each replay
-    compares their changes, and they are committed under the write lease. ``base`` is the state on which the
-    speculative connection last ran them all. The marks of the open ``savepoints`` are places in ``writes``.
-
-    ``given_ids`` has the automatic ids that the application may know, even after a rollback. ``last_ids`` has the
-    highest id, automatic or not, to which the writes have raised each table's counter.
+    - ``dependent`` has those ``writes`` that are not row-local, in the same order. They may depend on other rows than
+      their own. So a replay checks that they make the same changes, and COMMIT needs the write lease.
+    - The ``mark`` of each of the open ``savepoints`` is an index into ``writes``.
+    - ``given_ids`` has the automatic ids that the application may know, even after a rollback. The value is the
+      leader's term and the lineage if the lock manager gave them, and otherwise False.
+    - ``last_ids`` has the highest id, automatic or not, to which the writes have raised each table's counter.
+    - ``base`` is the state on which the writes last ran under the write lease.
+    - ``size`` is the approximate number of bytes of the values in the rewritten forms that were added.
+    - ``unmerged`` counts the writes that were added since the last merge.
     """
 
     def __init__(self, savepoints: list[Savepoint]) -> None:
@@ -123,7 +142,9 @@ class WriteSet:
         self.size = 0
         self.unmerged = 0
         self.may_violate_foreign_keys = False
-        self._tables: dict[str, tuple[int, TableKeys]] = {}  # with the hash of each one's definition
+        # For each table of which rows were hashed: the hash of its definition, and its keys.
+        self._tables: dict[str, tuple[int, TableKeys]] = {}
+        # The highest id that SQLite has chosen in each table under the lease, since the last complete().
         self._highest_ids: dict[str, int] = {}
         self._first: tuple[int, bytes, int] | None = None  # the log index, lineage and schema at the first write
 
@@ -133,7 +154,7 @@ class WriteSet:
 
     @property
     def has_escalated(self) -> bool:
-        """Whether a large statement has locked tables, only because nobody has asked for its rows."""
+        """Whether a large statement has locked whole tables, and could lock single rows instead if it ran again."""
         return any(write.access_set.escalated for write in self.dependent)
 
     @property
@@ -166,11 +187,15 @@ class WriteSet:
         return removed
 
     def begin(self, committed: CommittedState) -> None:
-        """Note the state on which a statement is about to run."""
+        """Note the state on which a statement is about to run. Only the first is kept, for :meth:`preconditions`."""
         self._first = self._first or (committed.applied, committed.catalog.lineage, committed.catalog.definitions)
 
     def note_own_ids(self, statement: Statement, result: Result) -> NewIds | None:
-        """Record the ids that SQLite has chosen without the lock manager. Return those that its counter must pass."""
+        """Record in ``given_ids`` the ids that SQLite has chosen for a statement without the lock manager.
+
+        Return them if they are certainly automatic and come from an AUTOINCREMENT counter. The lock manager must then
+        be told not to give them to others.
+        """
         if (ids := result.new_ids) is None or (is_automatic := has_automatic_ids(statement, ids)) is False:
             return None
         self.given_ids[ids] = False
@@ -189,7 +214,13 @@ class WriteSet:
         return hashes
 
     def complete(self, committed: CommittedState | None) -> dict[str, int]:
-        """Prepare what the host has run for a replay on another state. Return the highest ids that it got there."""
+        """Prepare the writes that ran under the write lease for a replay on a later state, when the lease ends.
+
+        The hashes of their rows are read from ``committed``, if that is given. An INSERT that has no rewritten form
+        is pinned: its SQL is changed to name the ids that it got.
+
+        Return the highest id that the writes got in each table, for the lock manager.
+        """
         unpinned = set()
         for write in self.writes:
             if committed is not None and not _is_checked(write):
@@ -199,14 +230,16 @@ class WriteSet:
                     write.statement = write.statement._replace(
                         sql=pin(write.statement, write.ids) or write.statement.sql
                     )
-                except CannotPin:  # The counter stays, so the next INSERT of another writer meets a lock and waits.
+                # The table's ids are then not reported. So another writer's next INSERT tries the same id, meets this
+                # transaction's lock on it, and waits.
+                except CannotPin:
                     unpinned.add(write.ids.table)
             write.ids = None
         highest, self._highest_ids = self._highest_ids, {}
         return {table: last for table, last in highest.items() if table not in unpinned}
 
     def adopt_renewed(self) -> list[Write]:
-        """Give the large statements their renewed access sets. Return the writes from the first of them on."""
+        """Put each ``renewed`` access set in place. Return all writes from the first renewed one on."""
         first = next((place for place, write in enumerate(self.writes) if write.renewed), len(self.writes))
         writes = self.truncate(first)
         for write in writes:
@@ -233,7 +266,7 @@ class WriteSet:
         self.savepoints[:] = [each._replace(mark=mark) for each, mark in zip(self.savepoints, moved, strict=False)]
 
     def marks(self) -> list[int]:
-        """Return the places at which the writes begin, each savepoint begins, and the writes end."""
+        """Return the indexes that divide ``writes`` at the open savepoints, with 0 first and the length last."""
         return [0, *(savepoint.mark for savepoint in self.savepoints), len(self.writes)]
 
     def replay(
@@ -244,9 +277,10 @@ class WriteSet:
         is_same_state: bool,
         renews: bool = False,
     ) -> None:
-        """Run some of the writes again. Raises TransactionConflict if one gives another result.
+        """Run ``writes`` again through ``execute``. Raises TransactionConflict if one gives another result.
 
-        If the run ``renews`` access sets, each statement that has locked whole tables keeps the new one.
+        ``is_same_state`` means that they last ran on this very state, so that their changes need no comparison. With
+        ``renews``, each write that has locked whole tables stores the access set of this run in ``renewed``.
         """
         for is_row_local, group in groupby(writes, lambda write: write.access_set.is_row_local):
             neighbours = list(group)
@@ -273,7 +307,7 @@ class WriteSet:
         return [RowLock(table, key, SHARED) for table, key in dict.fromkeys(last.values()) if key is not None]
 
     def preconditions(self, owner: str) -> Preconditions:
-        """Return what apply must find before and after the writes."""
+        """Return what apply checks: the tables' definitions, and the rows' hashes before and after the writes."""
         assert self._first is not None
         before: dict[str, dict[Row, int]] = {}
         after: dict[str, dict[Row, int]] = {}
@@ -298,11 +332,15 @@ class WriteSet:
 
 
 def _row_of(table: TableKeys, key: Row) -> Row:
-    """Return the same value for all spellings of a primary key, if its collation is known."""
+    """Return a value that is equal for all keys that name the same row, such as 'a' and 'A' under NOCASE.
+
+    If the key's collation is not known, return the key as it is.
+    """
     return tuple(key) if table.is_named_by_rowid or not table.identity.is_exact else table.identity.compared(key)
 
 
 def _repeat(execute: Callable[[Statement], Result], write: Write, *, is_same_state: bool) -> AccessSet:
+    """Run a write that is not row-local again, and return its new access set. Raise if its outcome differs."""
     statement, *counter_statements = write.replayed()
     result = execute(statement)
     for each in counter_statements:
@@ -321,6 +359,7 @@ def _can_merge(write: Write) -> bool:
 
 
 def _is_checked(write: Write) -> bool:
+    """Return whether the committed hashes of all of a write's rows have been read."""
     return len(write.before) == len(write.access_set.rows)
 
 

@@ -44,11 +44,17 @@ _LOCKING = _ESCALATED | {TransactionState.ON_VIEW}
 class ReadCommittedTransaction(Transaction):
     """A transaction whose statements each see the newest state, and which holds the locks of its write set.
 
-    The class decides which runner has a statement. The transaction *escalates* to the write lease if it cannot pin a
-    write, outgrows its view, or is so long that its replays take much of its time. It yields the lease when it idles,
-    must wait for a row, or has kept others waiting. ``freshen`` waits for the read level.
+    The class chooses the *runner* of each statement. A ViewRunner uses a private view, while other transactions write
+    too. A LeaseRunner has the write lease, so that all other writers wait.
 
-    The watcher's thread may yield the lease while a SELECT runs on a reader. So the transaction has its own mutex.
+    The transaction begins with a ViewRunner. It *escalates* to a LeaseRunner if a write cannot be repeated reliably
+    after others have committed, if it outgrows its view, or if replays and lock requests take much of its time. It
+    *yields* the lease, and returns to a ViewRunner, when it idles, must wait for a row, or has kept others waiting.
+
+    ``freshen`` is a function that waits until the node satisfies the connection's read level.
+
+    The watcher's thread yields the lease for an idle transaction. It may do so while a SELECT runs on a reader, and
+    holds the Connection's lock. So the transaction has a mutex of its own.
     """
 
     transitions = READ_COMMITTED
@@ -150,7 +156,13 @@ class ReadCommittedTransaction(Transaction):
             return run.outcome
 
     def _fail(self, error: BaseException, *, may_go_on: bool) -> None:
-        """Roll the transaction back after a statement's failure, unless that has only ended a wait."""
+        """Handle an ``error`` that has ended a statement. The transaction survives it only in two cases:
+
+        1. A wait failed, the write set is empty, and the lease is not held. The transaction returns to READING.
+        2. A wait timed out, and the statement ``may_go_on`` (it has NOWAIT). Only that statement's locks are freed.
+
+        Otherwise the transaction is rolled back.
+        """
         is_wait = isinstance(error, LeaseTimeout | Unavailable) and not is_interruption(error)
         has_no_lease = self.state in {TransactionState.ON_VIEW, TransactionState.REPORTING}
         if is_wait and has_no_lease and not self._write_set.writes:
@@ -161,7 +173,8 @@ class ReadCommittedTransaction(Transaction):
         elif is_wait and may_go_on and isinstance(error, LeaseTimeout):
             locks = self._locks
             locks.reduce(locks.statement_mark)
-            locks.confirm()  # which withdraws the request
+            # This new request replaces the one that may still be waiting in the lock manager.
+            locks.confirm()
         elif isinstance(error, apsw.Error):
             failure = from_reader(error)
             self._lose(failure)
@@ -170,6 +183,7 @@ class ReadCommittedTransaction(Transaction):
             self._lose(error)
 
     def _run_until_locked(self, run: LockingStatement, *, writes: bool, undone: bool) -> None:
+        """Repeat a statement until it holds the locks of its last run, and then add it to the write set."""
         needs_speculation = writes and not traits(run.statement.sql).dml
         self._begin_statement(nowait=run.nowait)
         attempts = count()
@@ -211,7 +225,7 @@ class ReadCommittedTransaction(Transaction):
             self._yield_if_certain()
 
     def _keep(self, write: Write, result: Result, *, locked: int) -> None:
-        """Add a statement that has written or ``locked`` some rows to the write set."""
+        """Add a statement to the write set. ``locked`` is the number of its locks, which counts as work."""
         if result.lastrowid is not None:
             self.inserted = Inserted(result.lastrowid, is_provisional=write.access_set.hides_rowid)
             write.inserted = self.inserted
@@ -222,17 +236,25 @@ class ReadCommittedTransaction(Transaction):
         self.activity.add_work(max(locked, result.rowcount))
 
     def _lock_everything(self) -> None:
-        """Outwait all others' locks after ``keep_turn()``. A later wait for a row would let other writers pass."""
+        """After ``keep_turn()``, lock the whole database, which waits until no other transaction has a row lock.
+
+        Otherwise a later statement might have to yield the lease to wait for a row, and other writers would pass.
+        """
         locks = self._locks
         if self.state is TransactionState.REPORTING or (
             self.state is TransactionState.UNDER_LEASE and locks.contended
         ):
             self._yield(is_busy=True)
         locks.acquire([EVERYTHING], Action.WAIT_WITH_BACKOFF)
-        locks.begin_statement()  # which would free the lock at its end
+        # Move the mark behind this lock, since the end of the statement would otherwise free it.
+        locks.begin_statement()
 
     def _enter(self, *, is_new: bool = False, nowait: bool = False) -> None:
-        """Begin a statement or COMMIT. A transaction that ``is_new`` may have to queue."""
+        """Register a statement or COMMIT with admission control. A transaction that ``is_new`` may have to queue.
+
+        A job that has worked for longer than the connection's timeout would lose too much by timing out. So, if the
+        connection is patient, its waits for other writers have no deadline from then on.
+        """
         activity = self.activity
         deadline = self.deadline
         arrived = monotonic()
@@ -258,7 +280,7 @@ class ReadCommittedTransaction(Transaction):
     # ---- the choice of the runner
 
     def _needs_speculation(self) -> bool:
-        """Return whether the next statement needs the speculative connection, whatever it is."""
+        """Return whether the transaction's state forces every statement onto the speculative connection."""
         if self._has_no_view or not self.lease.yields_soon:
             return True
         return bool(self._write_set.unrepeatable) or self._write_set.size > write_set.MAX_BYTES
@@ -268,7 +290,11 @@ class ReadCommittedTransaction(Transaction):
         return self.activity.is_job and self._parts.pace.wants_lease and bool(self.deadline.limits.patience)
 
     def _choose_runner(self, *, speculates: bool, wants_lease: bool = False) -> ViewRunner | LeaseRunner:
-        """Return the runner for the next step. One that ``speculates`` needs the lease, and not only wants it."""
+        """Return the runner for the next statement or COMMIT, and take the write lease first if that is called for.
+
+        ``speculates`` means that the speculative connection is required. ``wants_lease`` takes the lease only for
+        speed, so that a job can stay on its own view.
+        """
         if self.state is TransactionState.REPORTING:
             self._leave_lease()
         if self.state is TransactionState.ON_VIEW and (speculates or wants_lease):
@@ -286,14 +312,21 @@ class ReadCommittedTransaction(Transaction):
         self._move_to(TransactionState.UNDER_LEASE)
 
     def _leave_lease(self) -> None:
-        """Go back to the views. This is the only way from the lease to another runner, and it verifies the locks."""
+        """Report the locks, give up the lease, and return to a ViewRunner.
+
+        Every change from a LeaseRunner to another runner goes through here. So the check that the transaction still
+        has all locks of its write set is never skipped.
+        """
         self._move_to(TransactionState.REPORTING)
         self._lease_runner.release(knows_tables=not self._depends_on_schema_change)
         self._runner = ViewRunner(self._parts, self._freshen)
         self._move_to(TransactionState.ON_VIEW)
 
     def _recover(self, cause: Exception) -> None:
-        """Prepare another attempt after the session was rolled back (Moved) or lost. Without one, raise ``cause``."""
+        """Prepare another attempt after the write session was rolled back (Moved) or lost.
+
+        Raise ``cause`` if the transaction is not under the lease.
+        """
         super().check()
         if self.state is not TransactionState.UNDER_LEASE:
             raise cause
@@ -306,7 +339,8 @@ class ReadCommittedTransaction(Transaction):
 
     def _yield_lock(self, _session: WriteSession, urgency: Urgency) -> None:
         try:
-            # A short transaction lets others pass whenever it idles, since it would lose little by a conflict.
+            # Only a job or a change of the schema is worth keeping the lease for. Any other transaction yields
+            # whenever it idles, since it would lose little by a conflict.
             may_stay = self.activity.is_job or self._depends_on_schema_change
             why = self._why_not_repeatable() if may_stay else ""
             if why and urgency is not Urgency.NOW:
@@ -318,7 +352,10 @@ class ReadCommittedTransaction(Transaction):
             self._lose(conflict)
 
     def _yield_if_certain(self) -> None:
-        """Let waiting writers pass, unless the transaction could then fail for a reason that PostgreSQL lacks."""
+        """Let waiting writers pass, but only if the write set can certainly be replayed after their commits.
+
+        Otherwise keep the lease, since the replay could fail with a conflict that PostgreSQL would not have.
+        """
         pace = self._parts.pace
         pace.stayed()
         if self.lease.yields_soon and self.deadline.limits.patience:
@@ -334,7 +371,10 @@ class ReadCommittedTransaction(Transaction):
         self._yield(is_busy=True)
 
     def _why_not_repeatable(self) -> str:
-        """Return the reason why the transaction cannot be sure to continue after others have passed, or ""."""
+        """Return why the write set might fail in a replay after others have committed, or "" if it cannot.
+
+        If the only obstacle is that large statements have locked whole tables, they first run again to lock rows.
+        """
         if self._depends_on_schema_change:
             return "it has changed the schema"
         if all(write.access_set.escalated for write in self._unrepeatable_writes()):
@@ -435,10 +475,12 @@ class ReadCommittedTransaction(Transaction):
                 return
 
     def _yields_before_commit(self) -> bool:
-        """Return whether a COMMIT is quicker without the lease, or so slow that waiting writers should go first."""
+        """Return whether to give up the lease before COMMIT, for speed or to let waiting writers go first."""
+        # Under the lease, COMMIT would send these many writes one by one, as they ran. Without it, they are merged.
         if self._write_set.unmerged >= 5 * write_set.MERGE_AT and not self._lease_runner.uses_view:
             return not self._write_set.has_escalated
-        # Under the lease, the host runs the write set first. That is only worth it to find a violated foreign key.
+        # A COMMIT under the lease first replays the write set on the speculative connection. For a job on its own
+        # view, that is worth the time only if it may find a violated foreign key.
         is_quicker = self._lease_runner.uses_view and not self._write_set.may_violate_foreign_keys
         return self.activity.is_job and (is_quicker or self._parts.pace.is_awaited) and not self._write_set.dependent
 
