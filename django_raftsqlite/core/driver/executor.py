@@ -78,10 +78,15 @@ class Executor:
     """The executor of one Connection's statements. The caller holds the Connection's lock.
 
     Each statement may run on a different SQLite connection. The executor therefore keeps all state that affects a
-    statement's meaning: pragmas such as ``foreign_keys``, open savepoints and the transaction. ``functions`` tracks
-    which SQLite connections have a given function, collation or module. ``begin_word`` follows the BEGIN of a
-    transaction that begins implicitly, and is None in autocommit mode. That happens before DML. If it
-    ``is_like_psycopg``, savepoints and changes of the schema begin one too, and a failed COMMIT ends it.
+    statement's meaning: pragmas such as ``foreign_keys``, open savepoints and the transaction.
+
+    - ``functions`` tracks which SQLite connections have a given function, collation or module.
+    - ``begin_word`` is None in autocommit mode. Otherwise an INSERT, UPDATE or DELETE outside a transaction begins
+      one implicitly, and ``begin_word`` is the word after that BEGIN, such as "IMMEDIATE" or "".
+    - With ``is_like_psycopg``, a savepoint or a change of the schema also begins a transaction implicitly, and a
+      COMMIT that violates a constraint ends the transaction.
+    - ``must_stay()`` is true within a TestCase, whose transaction keeps the write lock. ``is_between_blocks()`` is
+      true there while the tested code has no atomic block of its own open.
     """
 
     def __init__(
@@ -100,8 +105,13 @@ class Executor:
         self.is_like_psycopg = False
         self.read_only = False
         self._patient = patient
-        self._is_busy = False  # whether a statement is under way, and is not just reading this node's file
-        self._seen: Base | None = None  # what a transaction's session saw that this node's file may still lack
+        # Whether a statement is under way, so that _alone() refuses another. False while a statement runs on a
+        # reader, since a SQL function may then run further statements.
+        self._is_busy = False
+        # The state on which an ended transaction ran, which may include COMMITs that this node's file still lacks.
+        # The next read waits for their outcome, so that what the application has seen does not vanish again.
+        self._seen: Base | None = None
+        # The value of _seen for which a read has waited already.
         self._awaited: Base | None = None
         self.timeout = timeout
         self.transaction: Transaction | None = None
@@ -164,7 +174,12 @@ class Executor:
         self._readers.recover()
 
     def _alone(self, action: Callable[..., _T], *arguments: Any) -> _T:
-        """Call ``action``, unless it has interrupted another that may hold a mutex or have a transaction."""
+        """Call ``action``, or raise ProgrammingError if this connection is in the middle of another statement.
+
+        That happens if a signal handler or a finalizer uses the connection. The interrupted statement may hold a
+        mutex, or have a transaction half changed. The call is allowed only if that statement has no transaction, and
+        was interrupted in a wait.
+        """
         if (was_busy := self._is_busy) and (self.transaction is not None or not is_waiting()):
             raise ProgrammingError(
                 "This connection is in the middle of a statement. A signal handler or finalizer must not use it:"
@@ -174,7 +189,9 @@ class Executor:
             self._is_busy = True
             return action(*arguments)
         finally:
-            self._is_busy = was_busy and self.transaction is None  # or else the handler has begun that
+            # If a handler's call has left a transaction open, the handler began it, and must be able to go on with
+            # it.
+            self._is_busy = was_busy and self.transaction is None
 
     @interruptible
     def commit(self) -> None:
@@ -225,7 +242,7 @@ class Executor:
         return _RUN[classified.kind](self, sql, parameters, classified)
 
     def _admitted_to(self, transaction: Transaction, sql: str, parameters: Any, classified: Classified) -> Classified:
-        """Return how a transaction runs its next statement. Raise if it cannot."""
+        """Prepare ``transaction`` for a statement, and return its classification there. Raise if it must not run."""
         transaction.deadline.restart()
         if classified.kind is not Kind.ROLLBACK:
             transaction.check()
@@ -238,7 +255,7 @@ class Executor:
     def _in_test_case(
         self, transaction: Transaction, sql: str, parameters: Any, classified: Classified
     ) -> Classified:
-        """Return how a test case runs a statement that may use temporary tables, or raise what production would."""
+        """Reclassify a TestCase's statement that may use temporary tables, or raise what production would raise."""
         is_new = classified.private and classified.keyword == "CREATE" and self._readers.drop_empty_private_schema()
         if not (is_new or imitation.has_temporary_tables(transaction)) or classified.keyword not in _ON_TABLES:
             return classified
@@ -252,9 +269,10 @@ class Executor:
         return replace(classified, kind=Kind.WRITE, private=not imitation.is_replicated_write(schemas))
 
     def _with_hidden_counting(self, transaction: Transaction, sql: str, classified: Classified) -> Classified:
-        """Mark a transaction's read as counting if it may read the counters through a view."""
+        """Mark a transaction's read as ``counting`` if it may call `changes()` or a related function via a view."""
         if transaction.is_writing or classified.for_update or transaction.policy.reads_take_lock:
-            self._readers.check_schema()  # since a dry run has only the counters that are sent
+            # A dry run knows those counters only if they are sent along, so a new view must not be missed.
+            self._readers.check_schema()
         schema = self._readers.schema()
         if transaction.defines_counting or transaction.schema_words & {"view", "rename"}:
             is_counting = transaction.defines_counting or schema.views_count
@@ -263,9 +281,10 @@ class Executor:
         return replace(classified, counting=True) if is_counting else classified
 
     def _begin_with_locking_read(self, sql: str, parameters: Any, classified: Classified) -> Answer:
-        """Begin a transaction, unless in autocommit mode, because a lock that ends with its statement is useless.
+        """Run a SELECT ... FOR UPDATE for which no transaction is open.
 
-        sqlite3 has no locking read, and so no such rule.
+        Unless the connection is in autocommit mode, this begins a transaction, because a lock that ends with its
+        statement is useless. Python's sqlite3 has no locking read, and so no such rule.
         """
         if self.begin_word is None:
             return self._read_locked(sql, parameters, classified)
@@ -334,7 +353,7 @@ class Executor:
         return None
 
     def table_locks(self, sql: str, schema: Schema) -> list[RowLock]:
-        """Return the locks that a direct write must not meet."""
+        """Return the table locks that stand for a direct write. It is refused if another's lock conflicts."""
         return schema.table_locks(self._idle_reader, sql)
 
     def may_write_new_functions(self) -> bool:
@@ -401,7 +420,8 @@ class Executor:
         """Run a read committed SELECT: on an ordinary reader, unless it needs the write set or takes locks."""
         reader = self._readers.current()
         if not (transaction.is_writing or classified.for_update):
-            transaction.close_snapshot()  # which it has after a write to a temporary table
+            # A read committed transaction has a snapshot only after a write to a temporary table.
+            transaction.close_snapshot()
             return self._read_alone(reader, sql, parameters, classified)
         is_plain = classified.keyword == "SELECT" and not (
             classified.for_update or transaction.policy.reads_take_lock
@@ -502,7 +522,9 @@ class Executor:
         self._end_deferral()
         deadline = self._new_deadline()
         until = deadline.for_write_lock()
-        locks_rows = self.read_committed and classified.dml  # near row locks, as a read committed transaction
+        # Whether the write runs as a read committed transaction, and so waits for single rows, if it meets locks.
+        locks_rows = self.read_committed and classified.dml
+        # True once an attempt was refused or has met a row lock. The write then runs as a transaction.
         near_locks = False
         while True:
             schema = self._readers.schema()
@@ -534,7 +556,11 @@ class Executor:
             return self._written(result, classified, self._inserted_by(sql, result))
 
     def _inserted_by(self, sql: str, result: Result) -> Inserted | None:
-        """Return the rowid of a write in autocommit mode. Whether it was near row locks must make no difference."""
+        """Return the rowid that a write in autocommit mode has inserted, if any.
+
+        If the write had met row locks, it would have run as a read committed transaction, where a rowid that is no
+        column is only provisional. The application must not see a difference, so the same rule applies here.
+        """
         if result.lastrowid is None:
             return None
         is_provisional = self.read_committed and self._readers.schema().hides_rowid.get(self._idle_reader, sql)
@@ -625,7 +651,7 @@ class Executor:
                 result = self._execute_in(transaction, sql, parameters, classified, writes=True)
             except IntegrityError as error:
                 failure = error
-            # A violation stands only if the state that it met is the newest, which COMMIT checks.
+            # A violated constraint is reported only if the write ran on the newest state. COMMIT checks that.
             commits = failure is None or failure.sqlite_errorcode & 0xFF == apsw.SQLITE_CONSTRAINT
             if commits and transaction.state is not TransactionState.OVER:
                 self.finish(transaction.commit)
@@ -756,7 +782,10 @@ class Executor:
         return transaction
 
     def _able_to_write(self, transaction: Transaction) -> Transaction:
-        """Return the transaction for a write or a lock. In a test case, it keeps the lease."""
+        """Return the transaction in which a write or a locking read runs.
+
+        In a TestCase, a read committed transaction is first replaced by one that keeps the write lock.
+        """
         if transaction.policy.checks_reads or transaction.is_writing:
             return transaction
         if self.must_stay():
@@ -868,21 +897,28 @@ class Executor:
             self._freshen()
 
     def _freshen(self, *, barrier: bool = True) -> bool:
-        """Wait for the read level. A transaction that locks rows must find every acknowledged row.
+        """Wait until this node satisfies the connection's read level.
 
-        Return whether the node lags behind that level, as it may without a ``barrier``.
+        A transaction that locks rows must find every acknowledged row, so its level is at least "current".
+
+        ``barrier=False`` is for a statement whose row locks will show whether it has missed a write. At the level
+        "current", the node may then lag behind, and the method returns True if it does. Otherwise it returns False.
         """
         freshness = LOCAL if self._reads is None else self._reads()
         is_current = freshness.level == "current"
         if self._seen is not None and (is_current or self._seen is not self._awaited):
-            self._awaited = self._seen  # in an outage, the other levels wait only once
+            # The weaker levels wait only once for a state, so that their reads go on during an outage.
+            self._awaited = self._seen
             if self._catch_up_with(self._seen):
                 self._seen = None
-            elif is_current:  # no member's visible index covers what the session showed
+            # The outcome is unknown. A read lease vouches only for what members' files have shown, and not for what
+            # the speculative connection has shown. So ask the leader.
+            elif is_current:
                 freshness = freshness._replace(level="leader")
         takes_locks = self.transaction is not None and self.transaction.policy.locks_rows
         if takes_locks and freshness.level != "current":
-            freshness = freshness._replace(level="leader")  # no later check would notice a stale read
+            # Nothing would detect later that a stale read had missed a row.
+            freshness = freshness._replace(level="leader")
         if freshness.level == "current" and not barrier:
             return self._node.await_current(timeout=self.timeout, may_lag=True)
         if freshness is not LOCAL:

@@ -13,6 +13,7 @@ from .reading import Readers
 Level = Literal["local", "session", "bounded", "current", "leader"]
 LEVELS: tuple[Level, ...] = get_args(Level)
 MIN_WAIT_SECONDS = 0.05
+"""The least time that a read waits for a ``seen`` state, even if the wait for its level has used up the timeout."""
 
 
 class SeenState:

@@ -42,7 +42,9 @@ EAGER = 256
 """The number of rows fetched at once. Most SELECTs have fewer, and so are finished when execute() returns."""
 
 _BATCH_BYTES = 256 * 1024  # the size that a list of rows in a spool aims at, so that wide rows need little memory
+# How long another thread waits for a Connection's lock in order to free its old snapshots.
 _LOCK_TIMEOUT_SECONDS = 0.5
+# The steps of SQLite's virtual machine between two calls of ``stop()`` while a stream is drained.
 _STEPS_BETWEEN_CHECKS = 100_000
 
 
@@ -102,7 +104,7 @@ class Reader:
             self.connection.snapshot = None
 
     def commit_revocably(self) -> Callable[[], None]:
-        """Commit the writes to temporary tables. Return a function that brings their former content back."""
+        """Commit the reader's writes to temporary tables. Return a function that restores their former content."""
         written = self.connection.serialize("temp")
         self.connection.execute("ROLLBACK")
         former = self.connection.serialize("temp")
@@ -462,7 +464,10 @@ class Readers:
             self.forget_schema()
 
     def drop_empty_private_schema(self) -> bool:
-        """Count the current reader as an ordinary one again if it has no temporary or attached table. Say if so."""
+        """Clear the current reader's ``private`` flag if it has no temporary or attached table left.
+
+        Return whether the reader is an ordinary one now.
+        """
         connection = self.current().connection
         schemas = {name for _, name, _ in connection.execute("PRAGMA database_list")}
         if schemas <= {"main", "temp"} and not connection.execute("SELECT 1 FROM sqlite_temp_schema").fetchall():
@@ -501,7 +506,7 @@ class Readers:
             stream.drain()
 
     def recover(self) -> None:
-        """Count the current reader's open reads anew after an interruption, and end a snapshot that none needs."""
+        """After an interruption, recount the current reader's open reads, and end a snapshot that is left over."""
         clock.leave()
         if (reader := self.home) is None:
             return

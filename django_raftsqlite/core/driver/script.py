@@ -25,7 +25,9 @@ KEPT_ROWS = 256
 KEPT_READS = 1000
 """The number of items in a script after which the results of all further reads are kept only as digests."""
 
+# The number of items that a revalidation sends to the host in one call.
 _TOGETHER = 100
+# The bytes that each item counts against LIMIT, besides its SQL and its text and binary parameters.
 _OVERHEAD = 500
 _CONTROL = frozenset({"SAVEPOINT", "RELEASE", "ROLLBACK"})
 
@@ -107,9 +109,10 @@ class Read:
 class Step:
     """One write in a script. ``statement.expect`` is the digest of the result.
 
-    - ``inserted`` is the inserted rowid. ``ids`` holds the ids of the new rows, for each run that gave other ones.
+    - ``inserted`` is the inserted rowid.
+    - ``ids`` holds the ids of the new rows. A rerun that gives other ids than the run before adds an item.
     - ``undone`` says whether ROLLBACK TO undoes the statement. It is false for ``defer_foreign_keys`` and the like.
-    - ``columns`` are those of its RETURNING clause, whose names the digest lacks.
+    - ``columns`` are those of the RETURNING clause. Their names are compared separately, since the digest lacks them.
     """
 
     statement: Statement

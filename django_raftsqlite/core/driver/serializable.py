@@ -38,9 +38,12 @@ from .waiting.lease_client import not_in_time
 from .waiting.modes import UNDER_WRITE_LOCK
 
 UNSEEN_SECONDS = 0.1
-"""The longest time for which a transaction reads locally, without learning whether it still has the write lock."""
+"""The most seconds after the host's last answer for which a transaction runs SELECTs on a local reader.
+
+Such reads do not tell the transaction whether it still has the write lock. So the next one goes to the host.
+"""
 MAX_NAMED_IDS = 1000
-"""The most ids that a reservation names to the lock manager."""
+"""The most ids that are listed to the lock manager when a yielding transaction reserves its new rows' ids."""
 
 
 class SerializableTransaction(Transaction):
@@ -50,10 +53,17 @@ class SerializableTransaction(Transaction):
     transaction is *revalidated*: the script runs again on the newest state, and the transaction continues if all
     results are the same. The same happens at the next read or write if the node has ended a snapshot that is too old.
 
-    The transaction *yields* (releases the write lock) to wait for a row lock, and when the host asks: if it idles
-    while other writers wait, and before the host exits. Its new rows must then keep their ids. So it yields with a
-    COMMIT that only raises the AUTOINCREMENT counters, and the script's INSERTs are rewritten to name their ids. It
-    stays for as long as the host allows if it could not go on afterwards, or if ``must_stay()`` is true.
+    The transaction *yields* (releases the write lock) to wait for a row lock. It also yields when the host asks,
+    which the host does if the transaction idles while other writers wait, and before the host exits. The application
+    may know the ids of the new rows by then, so those must not change:
+
+    1. The transaction inserts a row, which gets the id 7, and then idles.
+    2. It yields with a COMMIT that only raises the table's AUTOINCREMENT counter to 7. This *reserves* the id.
+    3. The INSERT in the script is *pinned*: rewritten to name the id 7.
+    4. Another writer's row gets the id 8, and the revalidation inserts the row 7 again.
+
+    If the transaction could not go on after a yield, or if ``must_stay()`` is true, it keeps the write lock for as
+    long as the host allows.
 
     If other transactions have row locks, each statement's access set is compared with them. If the policy
     ``locks_rows``, the transaction reports its own locks before it yields, so that other writers wait for them. A
@@ -76,13 +86,19 @@ class SerializableTransaction(Transaction):
         self._script = Script()
         self._net: list[Step] = []
         self._script_base: Base | None = None  # the state on which the whole script last gave its results
-        self._answered = -inf  # when the host last answered a statement, if local reads may follow
-        self._was_awaited = False  # by that answer
-        self._read_locally_at = -inf  # if the host has not been called since
+        # When the host last answered a statement. At -inf, the next read must go to the host.
+        self._answered = -inf
+        # Whether that answer said that other writers wait for the write lock.
+        self._was_awaited = False
+        # When a SELECT last ran on a local reader, or -inf if a statement has gone to the host since.
+        self._read_locally_at = -inf
         self._own_locks: RowLocks | None = None
+        # The shared locks that COMMIT needs on the rows to which the transaction's writes refer.
         self._parents: dict[RowLock, None] = {}
-        self._checks_locks = False  # in the present session
-        self._awaits_all_locks = False  # likewise
+        # Whether the present session's statements get access sets, which are compared with others' row locks.
+        self._checks_locks = False
+        # Whether the present session may run nothing until all other transactions' row locks are gone.
+        self._awaits_all_locks = False
         self.new_rows = NewRows()
 
     @property
@@ -108,7 +124,7 @@ class SerializableTransaction(Transaction):
         self.activity.lineage = base.lineage
 
     def give_up(self, why: str, /) -> None:
-        """The next read opens a new snapshot, and fails with the reason ``why`` if an earlier result has changed."""
+        """Release the read snapshot. The next read opens another, and fails with ``why`` if a result has changed."""
         self._snapshot_lost = why
         super().give_up(why)
 
@@ -297,7 +313,11 @@ class SerializableTransaction(Transaction):
         counts: Counts | None = None,
         nowait: bool = False,
     ) -> Result:
-        """The statement enters the script, unless SKIP LOCKED has found nothing. So it may later find rows."""
+        """Run a statement on the speculative connection, and record it in the script with its result or error.
+
+        A SELECT with SKIP LOCKED that has found nothing is not recorded. So it causes no conflict if rows have
+        appeared by the time of a revalidation.
+        """
         statement = Statement(sql, parameters, *self.activity.time_and_seed(), counts=counts)
         self.activity.statement = sql
         self.inserted = None
@@ -324,7 +344,8 @@ class SerializableTransaction(Transaction):
         self._was_awaited = result.awaited
         if result.lastrowid is not None:
             self.inserted = Inserted(result.lastrowid)
-        if self.policy == UNDER_WRITE_LOCK and result.access_set is not None:  # a test must meet the same refusals
+        # In a TestCase, refuse the same reads of provisional rowids as a read committed transaction would.
+        if self.policy == UNDER_WRITE_LOCK and result.access_set is not None:
             self.provisional_rowids.update(result.access_set.provisional)
             if self.inserted is not None:
                 self.inserted.is_provisional = result.access_set.hides_rowid
@@ -340,7 +361,8 @@ class SerializableTransaction(Transaction):
         if self.state is not TransactionState.HAS_WRITE_LOCK:
             return None
         assert self.session is not None
-        # The host takes local reads for idleness, so they end before it would ask the transaction to yield.
+        # The host does not see local reads, and takes that time for idleness. If writers wait, local reads therefore
+        # stop after half of the idle time at which the host would ask the transaction to yield.
         unseen = min(self.lease.timeouts_for_host().pause / 2 if self._was_awaited else inf, UNSEEN_SECONDS)
         if monotonic() >= self._answered + unseen:
             return None
@@ -404,7 +426,7 @@ class SerializableTransaction(Transaction):
         return self._own_locks
 
     def _release_locks(self) -> None:
-        """Release all locks. Later ones get another owner."""
+        """Release all row locks. Any later ones are taken under a new owner name, since a name is never reused."""
         self._locks.release()
         self._own_locks = None
 
@@ -462,7 +484,9 @@ class SerializableTransaction(Transaction):
     # ---- yielding
 
     def _yield_if_idle(self) -> None:
-        self._answered = -inf  # the next statement shows the host that the transaction is busy
+        """Yield if the host wants that, unless a recent local read shows that the transaction is not really idle."""
+        # Send the next statement to the host, so that the host sees that the transaction is busy.
+        self._answered = -inf
         if monotonic() - self._read_locally_at >= min(self.lease.timeouts.pause, UNSEEN_SECONDS):
             super()._yield_if_idle()
 
@@ -489,7 +513,8 @@ class SerializableTransaction(Transaction):
         return "it runs in a test case" if self._must_stay() else ""
 
     def _pins(self, session: WriteSession, *, locked: bool) -> Pins:
-        # If the script itself was blocked, its ids were given on an older state, and may be in use by now.
+        """Return the ids to reserve and the INSERTs to pin before ``session`` gives up the write lock."""
+        # If the script has not run to its end on this base, its ids date from an older state, and may be in use.
         return self.new_rows.pins(locked=locked) if session.base == self._script_base else Pins()
 
     def _end_write_lock(self, session: WriteSession, pins: Pins, *, keeps_rows: bool) -> None:
@@ -505,10 +530,11 @@ class SerializableTransaction(Transaction):
             session.rollback()
 
     def _access_to_reserve(self, ids: Sequence[NewIds]) -> Access:
-        """Return what a reservation must tell the lock manager.
+        """Return what the COMMIT that reserves ``ids`` must tell the lock manager.
 
-        It names its ids if they are few. A new leader would otherwise refuse it while anybody has a row lock, because
-        the list of locks that the transaction has respected came from another leader.
+        Normally a write under the lease names the list of others' locks that it has respected. A new leader does not
+        know that list, and so refuses the write while anybody has a row lock. Up to MAX_NAMED_IDS ids are therefore
+        named as row locks instead, which any leader can check.
         """
         access = ANY_TABLE if self._own_locks is None else self._locks.access(releases=False)
         if sum(each.last - each.first + 1 for each in ids) > MAX_NAMED_IDS:

@@ -48,7 +48,7 @@ class TransactionState(StrEnum):
     """It has neither written nor locked anything, and may have a snapshot of this node's file."""
 
     HAS_WRITE_LOCK = auto()
-    """It runs speculatively. If the host has revoked the write lock, the next statement finds out."""
+    """Its statements run on the speculative connection. If the write lock was revoked, the next one finds out."""
     YIELDED = auto()
     """It has yielded the write lock, and its next statement revalidates it."""
     REVALIDATING = auto()
@@ -59,9 +59,9 @@ class TransactionState(StrEnum):
     ON_VIEW = auto()
     """It holds nothing but its row locks, and the lock manager has granted all of those."""
     UNDER_LEASE = auto()
-    """It has the write lease, unless the host has revoked that, and may have locks that only it knows."""
+    """It has the write lease, unless the host has revoked that. The lock manager may not know all of its locks."""
     REPORTING = auto()
-    """It yields or has lost the lease, and must report those locks before it does anything else."""
+    """It is yielding the lease, or has lost it. It must tell the lock manager of all its locks before it goes on."""
 
     LOST = auto()
     """A failure has rolled it back, and only ROLLBACK is accepted."""

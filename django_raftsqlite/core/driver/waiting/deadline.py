@@ -11,6 +11,7 @@ from ...common.clock import monotonic
 from ...exceptions import LeaseTimeout, Unavailable
 
 RETRY_SECONDS = 0.05
+"""The pause before a failed request for a lock is repeated."""
 
 T = TypeVar("T")
 
@@ -18,11 +19,13 @@ T = TypeVar("T")
 class Limits(NamedTuple):
     """A connection's longest waits, in seconds.
 
-    - ``cluster``: for a leader, a host or the outcome of a write.
-    - ``write_lock`` and ``row``: for the write lock, and for locked rows.
+    - ``cluster``: for a leader, a host or the outcome of a write. This is the connection's timeout.
+    - ``write_lock``: for the write lock.
+    - ``row``: for locked rows.
     - ``statement``: for the write lock and rows together.
 
-    A job would lose too much by a timeout. If it ``outwaits`` the last three, it waits while the cluster is up.
+    ``outwaits`` lifts the last three limits, so that a transaction waits for other writers for as long as the cluster
+    is up. It is set for a long job, which would lose too much work by a timeout.
 
     The host stops the clock of a wait while one long statement is applied (``core/node/telemetry/clocks.py``).
     """
@@ -35,12 +38,16 @@ class Limits(NamedTuple):
 
     @property
     def patience(self) -> float:
-        """The time for which a wait for the write lock goes on beyond the timeout."""
+        """The seconds for which a wait for the write lock may go on beyond the connection's timeout. Often 0."""
         return self.write_lock - self.cluster
 
     @classmethod
     def of(cls, timeout: float, apply_timeout: float, *, read_committed: bool, patient: bool) -> Limits:
-        """Return a connection's limits. A service's connection has a deadline of its own, and is not ``patient``."""
+        """Return a connection's limits.
+
+        A ``patient`` connection waits ``apply_timeout`` seconds longer for rows, and at read committed also for the
+        write lock, unless its ``timeout`` is 0. A service's connection is not patient, since it has its own deadline.
+        """
         long = timeout + apply_timeout
         write_lock = long if patient and read_committed and timeout else timeout
         return cls(cluster=timeout, write_lock=write_lock, row=long if patient else timeout, statement=long)
@@ -65,7 +72,7 @@ class Deadline:
         self._rows_end = None
 
     def postpone(self, seconds: float) -> None:
-        """Leave out some seconds in which the statement did not wait, but worked."""
+        """Move the deadline back by ``seconds`` in which the statement has worked, and not waited."""
         if self._ends is not None:
             self._ends += seconds
         if self._rows_end is not None:
@@ -84,7 +91,7 @@ class Deadline:
         return inf if self.limits.outwaits else min(monotonic() + self.limits.write_lock, self.for_statement())
 
     def for_rows(self) -> float:
-        """Return the end of the waits for rows, of which the first may begin now."""
+        """Return the end of the statement's waits for rows. Their time counts from the first call."""
         if self._rows_end is None:
             self._rows_end = monotonic() + self.limits.row
         return inf if self.limits.outwaits else min(self._rows_end, self.for_statement())
@@ -97,9 +104,10 @@ def is_outage(error: LeaseTimeout | Unavailable) -> bool:
 
 
 def wait_for_write_lock(attempt: Callable[[float], T], limits: Limits, until: float) -> T:
-    """Call ``attempt(seconds)``, and repeat it ``until`` a time if only other writers are in the way.
+    """Call ``attempt(seconds)``, and repeat it up to the time ``until`` while only other writers are in the way.
 
-    The call is repeated only after an error that says that nothing was executed.
+    The call is repeated only after an error that says that nothing was executed, and only if the ``limits`` have any
+    patience.
     """
     seconds = min(limits.cluster, max(until - monotonic(), 0.0))
     answered = monotonic()
@@ -108,10 +116,11 @@ def wait_for_write_lock(attempt: Callable[[float], T], limits: Limits, until: fl
             return attempt(seconds)
         except (LeaseTimeout, Unavailable) as error:
             answered = monotonic() if isinstance(error, LeaseTimeout) else answered
-            # Not even a job waits for a silent host for ever.
+            # ``until`` may be infinite. So also give up once the host has not answered for ``write_lock`` seconds.
             left = min(until, answered + limits.write_lock) - monotonic()
             if is_outage(error) or not limits.patience or left <= 0:
                 raise
-            # Behind a known holder, wait in one piece, since a direct write would lose its place in the queue.
+            # After LeaseTimeout, the host is known to be alive. So use one long attempt instead of many short ones,
+            # since a direct write would lose its place in the queue with each new attempt.
             seconds = min(limits.write_lock if isinstance(error, LeaseTimeout) else limits.cluster, left)
             time.sleep(RETRY_SECONDS)

@@ -22,16 +22,21 @@ from .deadline import Deadline, wait_for_write_lock
 from .modes import Policy
 
 FIRST_PAUSE_SECONDS = 0.003
-"""The idle time after which a read committed transaction first yields. It doubles up to MAX_PAUSE_SECONDS."""
+"""The idle seconds after which a read committed transaction first yields the lease to waiting writers.
+
+Each yield doubles that time, up to MAX_PAUSE_SECONDS.
+"""
+# The host is told of ``replay_seconds`` again only when that has grown by this factor.
 _REPORTED_GROWTH = 1.25
 
 
 class LeaseClient:
     """One transaction's ``policy`` and ``timeouts``, and its write ``session``, if it has one.
 
-    Each session begins with the ``pragmas``, and ``reason`` is the statement that first needed one.
-    ``replay_seconds`` is the time to repeat the writes that a job has made on its own view, and to record the rows of
-    its large statements. The host cannot measure those.
+    - ``pragmas`` are set at the start of each session.
+    - ``reason`` is the statement that first needed a session.
+    - ``replay_seconds`` estimates work that a yield would cause, and that the host cannot measure: repeating the
+      writes that a job has made on its own view, and recording the rows of its large statements.
 
     The thread that holds the transaction's mutex owns the object.
     """
@@ -61,13 +66,13 @@ class LeaseClient:
         return self.policy.yields is Yields.BUSY
 
     def wait(self, until: float, request: Callable[..., WriteSession]) -> WriteSession:
-        """Call ``request`` ``until`` a time, with each attempt's timeout and the time at which the first began."""
+        """Repeat ``request`` up to the time ``until``. Each call gets its timeout, and when the first began."""
         return wait_for_write_lock(partial(request, since=monotonic()), self._deadline.limits, until)
 
     def request(
         self, on_idle: Callable[[], object], timeout: float, *, since: float = inf, nowait: bool = False
     ) -> WriteSession:
-        """Return a new session. The watcher calls ``on_idle`` whenever that keeps other writers waiting."""
+        """Return a new session. The watcher's thread calls ``on_idle`` if it idles while other writers wait."""
         watcher = self._node.watcher
         deadline = monotonic() + timeout
         policy = self.policy
@@ -104,11 +109,12 @@ class LeaseClient:
         """Return the limits by which the host judges the session."""
         if self.policy.yields is Yields.NEVER:
             return self.timeouts.staying()
-        pause = max(self.timeouts.pause, 2 * self._reported_replay_seconds)  # as the host does with its own measure
+        # Let the transaction idle for twice the time of a replay, as the host does for replays that it measures.
+        pause = max(self.timeouts.pause, 2 * self._reported_replay_seconds)
         return self.timeouts._replace(yields=self.policy.yields, pause=pause)
 
     def report_replay_time(self) -> None:
-        """Let the host tolerate longer pauses, if a return has become much more costly."""
+        """Tell the host to tolerate longer idle times, if ``replay_seconds`` has grown much since it was told."""
         if self.session is not None and self.replay_seconds > _REPORTED_GROWTH * self._reported_replay_seconds:
             self._reported_replay_seconds = max(self.replay_seconds, MAX_PAUSE_SECONDS / 2)
             self.session.allow(self.timeouts_for_host())

@@ -23,9 +23,12 @@ from ...sqlite.tables import read_base, read_place
 from ...sqlite.text import folded, target_table, traits
 
 LIMIT_SECONDS = 0.025
-"""The time after which a SELECT starts over on the speculative connection, where the host can let writers pass."""
+"""The seconds after which a SELECT on a reader is stopped, and starts over on the speculative connection.
+
+There the host sees that the SELECT is running, and can let other writers pass.
+"""
 SLOW_SECONDS = 10.0
-"""The time for which that SELECT then goes straight to the speculative connection."""
+"""The seconds for which a SELECT that was stopped, or has failed, then goes straight to the host."""
 _LONGEST_SQL = 20_000
 _INTERNAL = ("sqlite_", "pragma_", "_raftsqlite_", service_tables.PREFIX)
 _WORD = re.compile(r"\w+")
@@ -42,8 +45,10 @@ class LocalReads:
 
     def __init__(self, pool: ReaderPool) -> None:
         self._pool = pool
-        self._written: frozenset[str] | None = frozenset()  # None after a write that is no DML
-        self._reached: tuple[Base, Schema] | None = None  # a base that the file has had, and its schema
+        # The tables that the writes name. None after a write that is no DML, which may have affected any table.
+        self._written: frozenset[str] | None = frozenset()
+        # A base at which this node's file has been seen, and the schema at that base.
+        self._reached: tuple[Base, Schema] | None = None
 
     def note_write(self, sql: str) -> None:
         """Record a write, even one that fails or is undone."""
@@ -53,7 +58,10 @@ class LocalReads:
             self._written |= {table}
 
     def is_unaffected(self, sql: str, reader: SQLiteConnection, lineage: bytes | None) -> bool:
-        """Return whether the writes cannot affect a SELECT of the newest state, which must have this lineage."""
+        """Return whether the transaction's writes cannot affect a SELECT on the newest state.
+
+        The answer is False if the file's lineage is not ``lineage``, as after a restore.
+        """
         if (select := self.candidate(sql)) is None:
             return False
         base, definitions = read_place(reader)
@@ -61,6 +69,7 @@ class LocalReads:
         return schema is not None and self._is_out_of_reach(select, schema)
 
     def candidate(self, sql: str) -> _Select | None:
+        """Return a SELECT's words if, by its text, it names neither a written table nor an internal one."""
         if self._written is None or len(sql) > _LONGEST_SQL:
             return None
         select = _select(sql)
@@ -88,12 +97,14 @@ class LocalReads:
         if self._reached is None or self._reached[0] != base:
             found, definitions = read_place(reader)
             if found != base or (schema := self._schema(reader, definitions)) is None:
-                return False  # as if the file lacks an earlier COMMIT that is pending
+                # For example, the file still lacks an earlier COMMIT on which the session builds.
+                return False
             self._reached = base, schema
         return self._is_out_of_reach(select, self._reached[1])
 
     def _schema(self, reader: SQLiteConnection, definitions: int) -> Schema | None:
-        if reader.registry.extensions:  # whose functions may write anywhere
+        # An extension's functions may write to any table.
+        if reader.registry.extensions:
             return None
         if (schema := self._pool.schema.get(lambda: reader)).definitions == definitions:
             return schema
@@ -101,6 +112,7 @@ class LocalReads:
         return None
 
     def _is_out_of_reach(self, select: _Select, schema: Schema) -> bool:
+        """Return whether no write can have changed other tables, and the SELECT reads only tables that it names."""
         return schema.spreading.isdisjoint(self._written or ()) and select.words.isdisjoint(
             _words_of(schema.indirect)
         )
@@ -108,7 +120,8 @@ class LocalReads:
     def _read_on(self, reader: SQLiteConnection, statement: Statement, base: Base) -> Result | None:
         with TimeLimit(reader, LIMIT_SECONDS):
             result = run(reader, statement)
-        # A base never recurs. The file had it before the SELECT, so if it still has, the SELECT's snapshot had it.
+        # The file was at this base before the SELECT, and a base never recurs. So if the file is still there, the
+        # SELECT has seen exactly that state.
         return result if read_base(reader) == base else None
 
 
@@ -120,5 +133,5 @@ def _select(sql: str) -> _Select:
 
 @lru_cache(maxsize=256)
 def _words_of(names: frozenset[str]) -> frozenset[str]:
-    """Return a word of each name, which any SQL contains that has the name, however that is quoted."""
+    """Return the longest word of each name. SQL that uses a name contains that word, however it quotes the name."""
     return frozenset(max(_WORD.findall(name), key=len, default="") for name in names)

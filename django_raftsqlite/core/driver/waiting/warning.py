@@ -19,6 +19,7 @@ from ...sqlite.text import shortened, without_literals
 logger = logging.getLogger("django_raftsqlite.statements")
 
 WARN_AFTER_SECONDS = 1.0
+"""A warning is logged if other writers have waited for longer than this."""
 
 _FRAMEWORKS = sys.stdlib_module_names | {"django_raftsqlite", "asgiref"}
 

@@ -29,10 +29,14 @@ _Change = tuple[Any, str, bool]
 """A changed row's former values, or its new ones; the operation; and whether that was indirect."""
 
 LARGE_ROWS = 1000
-"""The number of rows above which a statement is *large*. Its rows are read only if somebody needs them."""
+"""The number of rows above which a statement is *large*.
+
+A large statement locks whole tables, which saves reading its rows, unless the caller asks for ``all_rows``.
+"""
 MAX_LARGE_ROWS = 100_000
+"""The most rows of a large statement that are taken from the recording. More are reread from the table."""
 MAX_LARGE_BYTES = 32 * 1024 * 1024
-"""The most rows of a large statement that are recorded, and their most memory. Above that, they are reread."""
+"""The most bytes that those rows may take. Larger ones are reread too."""
 
 _ROWIDS_PER_QUERY = 10_000
 _NO_CHANGE = apsw.no_change
@@ -48,7 +52,8 @@ class TouchedRow:
     ``values`` is the row after the statement, or before it for a DELETE. ``replaced`` holds the former values of the
     columns that an UPDATE changed, by position. ``indirect`` marks the work of a trigger or a foreign key.
 
-    A row that was :mod:`reread <.reread_rows>` lacks some of these values, and so has the ``hashed`` whole row.
+    A row that was :mod:`reread <.reread_rows>` lacks some of these values. So ``hashed`` has the hash of the whole
+    row.
     """
 
     table: TableKeys
@@ -71,7 +76,11 @@ class TouchedRow:
 
     @property
     def lock(self) -> RowLock:
-        """The lock on the row itself. As on PostgreSQL, a change of a unique column makes references wait."""
+        """The lock on the row itself.
+
+        After a DELETE or a change of a key column, the mode includes KEY. As on PostgreSQL, a transaction that makes
+        a reference to the row must then wait.
+        """
         table = self.table
         rekeys = self.operation == "DELETE" or not table.key_places.isdisjoint(self.replaced)
         mode = _REKEYING_MODE if rekeys else _ROW_MODE
@@ -88,13 +97,23 @@ class TouchedRows:
     SQLite's session extension misses an UPDATE that changes no value. The update hook misses tables without rowids,
     and the rows that OR REPLACE deletes. So both are used, unless the statement can only add rows.
 
-    ``rows`` is empty if the rows are too many or cannot be named, and ``tables`` then holds their tables. The rows
-    of a statement that ``is_large`` are read only with ``all_rows``, which does not affect its digest. New notices
-    take no locks, and are in ``notices`` instead. With ``only_small``, a large statement raises LargeWrite.
-    A statement ``keeps_rowids`` if it may set or return rowids that are no column, which its digest then has too.
+    After :meth:`record`, a small statement has its rows in ``rows``. A statement ``is_large`` if it has more than
+    LARGE_ROWS rows, or if they take too much memory or cannot be named. The first of these cases then applies:
 
-    If it ``needs_reread``, its rows are wanted and may be locked, but were not recorded. After :meth:`adopt`, it
-    ``is_reread``, and ``has_values`` says whether the rows hold all that the statement has set.
+    1. With ``only_small``, as on a private view, LargeWrite is raised.
+    2. Without ``all_rows``, the rows are not read, and ``tables`` has the tables to lock instead.
+    3. If the statement provably meets no other transaction's lock, the same holds, and ``is_passing`` is true.
+    4. If the rows fit into MAX_LARGE_ROWS and MAX_LARGE_BYTES, they are in ``rows``.
+    5. Otherwise ``tables`` is set. ``needs_reread`` then says whether the caller can still get the rows, by reading
+       them from the table around a second run. It passes them to :meth:`adopt`, which sets ``is_reread``.
+       ``has_values`` says whether those rows hold every value that the statement has set.
+
+    In the cases 2 and 3, ``is_escalated`` is true if the rows are few enough for another run to lock them one by one.
+    The statement's digest does not depend on ``all_rows``.
+
+    ``notices`` has the new rows of the table IN_COMMIT_ORDER. They are not in ``rows``, since they take no locks.
+    ``keeps_rowids`` means that the statement may set or return rowids that are not a column of its table. The digest
+    then covers those rowids too.
     """
 
     def __init__(
@@ -132,9 +151,10 @@ class TouchedRows:
     def record(
         self, run: Callable[[], Result], shadow: frozenset[str], passes: Callable[[TouchedRows], bool] | None = None
     ) -> Result:
-        """Run the write by calling ``run``. Changes of the ``shadow`` tables are left out.
+        """Run the write by calling ``run``. Changes of the ``shadow`` tables (virtual tables' storage) are left out.
 
-        If a large write ``passes`` the others' locks, it ``is_passing``, and its rows are not read.
+        ``passes`` is called for a large write whose rows are wanted. It returns True if it can prove that the write
+        has met no row that another transaction has locked. The rows are then not read, and ``is_passing`` is set.
         """
         self._passes = passes
         if _only_adds_rows(self.judgement, self.target):
@@ -264,7 +284,8 @@ class TouchedRows:
         An equal hash then still means that the statement has left the same rows behind.
         """
         digest = self._digest.copy()
-        if not self.is_large:  # Sort the rows, since the statement's pinned form may write them in another order.
+        # Sort the rows, since the statement's rewritten form may write them in another order.
+        if not self.is_large:
             changes = (
                 (row.table.name, row.operation, row.values[row.table.stored], row.replaced) for row in self.rows
             )
@@ -337,7 +358,7 @@ class TouchedRows:
         return Found({"": table.identity.expressions}, keys)
 
     def references(self) -> Iterator[tuple[str, int, int, str, int | None]]:
-        """Yield the foreign keys that the statement set or cleared, as an access set has them."""
+        """Yield the foreign keys that the statement set or cleared, in the form of ``AccessSet.references``."""
         for row in self.rows:
             table = row.table
             key = 0
