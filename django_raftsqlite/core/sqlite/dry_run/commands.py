@@ -9,15 +9,18 @@ from ..entry import Statement, make_statement
 
 
 class Replay(NamedTuple):
-    """Run ``encoded`` pinned statements, without access sets. The rowcount is 0 if a result differs."""
+    """Run the ``encoded`` statements that repeat a write set's row-local writes, without finding access sets.
+
+    The result's rowcount is 0 if one of them changes another number of rows than expected.
+    """
 
     encoded: Sequence[bytes]
 
 
 class RecordRows(NamedTuple):
-    """Run a write that locks single rows even if it is large, if it may meet the ``others``' keys, by table.
+    """Run a write, and record its rows even if they are many, if it may meet another transaction's lock.
 
-    Every write meets the table "".
+    ``others`` has the keys of those locks, by table. The table "" stands for all tables, and so forces the recording.
     """
 
     statement: Statement

@@ -37,7 +37,10 @@ _COLLISIONS = {apsw.SQLITE_CONSTRAINT_UNIQUE, apsw.SQLITE_CONSTRAINT_PRIMARYKEY,
 
 
 def replay(connection: SQLiteConnection, command: Replay, prepare: Callable[[str], object] = str) -> Result:
-    """Run a write set's pinned statements. ``prepare`` is called with the SQL of each before it runs."""
+    """Run the statements that repeat a write set's row-local writes. ``prepare`` first gets each one's SQL.
+
+    The result's ``rowcount`` is 0 if a statement has changed another number of rows than expected, and otherwise -1.
+    """
     try:
         for encoded in command.encoded:
             for sql, parameters, moment, seed, expect in unpack(encoded):
@@ -55,10 +58,14 @@ def replay(connection: SQLiteConnection, command: Replay, prepare: Callable[[str
 def with_new_ids(
     connection: SQLiteConnection, keys_of: KeysOf, judgement: Judgement, execute: Callable[[], Result]
 ) -> Result:
-    """Execute a statement, and note in the result which ids it has used up, and only a rowid that it has made."""
+    """Call ``execute``, and put the ids that an INSERT has used up into the result's ``new_ids``.
+
+    The connection's last rowid is cleared before an INSERT, so that the result shows only a rowid that this one made.
+    """
     if not judgement.is_insert:
         return execute()
-    if not judgement.counters:  # such a statement gets its author's rowid
+    # A statement that calls last_insert_rowid() or the like must see its author's rowid instead.
+    if not judgement.counters:
         connection.counters.forget_rowid()
     table = keys_of(judgement.target)
     if table is None or not table.automatic or table.name.startswith(service_tables.PREFIX):
@@ -73,9 +80,11 @@ def with_new_ids(
 class Locking:
     """The runner of one transaction's statements, which gives each write and locking read an access set.
 
-    If the transaction ``takes_locks``, its writes are pinned, and a failed one leaves no rows. On a private view, the
-    caller undoes a failed write, and a large one raises LargeWrite. ``undid_changes`` becomes true when this class
-    has rolled changes back to a savepoint of its own.
+    If the transaction ``takes_locks``, a write's access set also says how to repeat the write, if possible by SQL
+    that names its rows and values. A failed write is then undone completely. On a private view (``is_view``), undoing
+    it is left to the caller, and a large write raises LargeWrite.
+
+    ``undid_changes`` becomes true when this class has rolled changes back to a savepoint of its own.
     """
 
     def __init__(
@@ -95,13 +104,16 @@ class Locking:
         self._takes_locks = takes_locks
         self._is_view = is_view
         self._others: OthersLocks = {}
-        self._assigned: defaultdict[str, set[int]] = defaultdict(set)  # the columns that each SQL text has changed
+        # For each SQL text, the positions of the columns that it has changed so far. The rewritten form sets all of
+        # them, so that a loop's writes keep one shape, and can be merged.
+        self._assigned: defaultdict[str, set[int]] = defaultdict(set)
         self.undid_changes = False
 
     def run(self, statement: Statement, judgement: Judgement, others: OthersLocks | None = None) -> Result:
         """Run a statement. Raises StatementError, and the exceptions of APSW and of user functions.
 
-        A large write locks single rows only if it may meet one of the ``others``' locks.
+        ``others`` has the keys that other transactions have locked, by table. A large write locks whole tables,
+        unless it may meet one of those locks. It then locks single rows.
         """
         self._others = others or {}
         sql = statement.sql
@@ -116,7 +128,7 @@ class Locking:
 
     def _write(self, statement: Statement, judgement: Judgement) -> Result:
         try:
-            # Some errors leave a write's earlier rows, which would have no locks.
+            # After some errors, SQLite keeps the rows that the write had already changed. They would have no locks.
             with self._savepoint(keep=True) if self._takes_locks and not self._is_view else nullcontext():
                 result, touched = self._recorded(statement, judgement, may_pass=self._takes_locks)
                 if touched.needs_reread and self._takes_locks and can_reread(touched):
@@ -135,9 +147,11 @@ class Locking:
         result.access_set = AccessSet(locks, list(touched.references()), found=found)
         if self._takes_locks:
             most = self._connection.limit(apsw.SQLITE_LIMIT_VARIABLE_NUMBER)
-            assigned = set[int]() if touched.is_reread else self._assigned[statement.sql]  # it lacks other values
+            # Reread rows lack the values of columns that this run has not set, so no others can be written.
+            assigned = set[int]() if touched.is_reread else self._assigned[statement.sql]
             result.access_set = access_set(result.access_set, touched, result.rowcount, assigned, most)
-            if statement.expect is not None and not result.access_set.digest:  # a replay compares it
+            # A statement with ``expect`` is being replayed, and the replay compares the digest.
+            if statement.expect is not None and not result.access_set.digest:
                 result.access_set = result.access_set._replace(digest=touched.digest())
         return result
 
@@ -159,19 +173,26 @@ class Locking:
         return result, touched
 
     def _may_meet_locks(self, target: str) -> bool:
+        """Return whether a write to ``target`` may need a lock in a table where other transactions have locks."""
         table = self._keys_of(target)
         if table is None or table.has_triggers or table.cascades:
             return True
         return not {"", table.name, *(parent for parent, _, _ in table.parents)}.isdisjoint(self._others)
 
     def _colliding(self, statement: Statement, judgement: Judgement, written: Collection[RowLock] = ()) -> AccessSet:
-        """Return the probes of the rows with which a write has collided, since others may be changing those.
+        """Return the locks for a write that has collided with existing rows, on a primary key or a unique value.
 
-        SQLite does not say which rows they were, so the write is tried with OR REPLACE, which deletes them. Before it
-        probes, an UPDATE locks its own rows, and an INSERT the ``written`` values before the first that it skipped.
+        Another transaction may be changing such a row, and so ending the collision. The write therefore *probes* the
+        row: it waits for the row's writer, but takes no lock. SQLite does not say which rows collided. So the write
+        is tried with OR REPLACE, which deletes exactly those, and is then undone.
+
+        Some locks come before the probes. An UPDATE first locks the rows that it updates. An INSERT first locks the
+        unique values that it has ``written`` before the first that it skipped. If an INSERT of the values a, b and c
+        has skipped b, it locks a, and then probes b. The caller adds the lock on c.
         """
         if (touched := self._replaced(_replacing(statement), judgement)) is None:
-            return AccessSet([RowLock(judgement.target, WHOLE, PROBE)])  # any changed row counts
+            # The rows are unknown, so wait for the writers of any row of the table.
+            return AccessSet([RowLock(judgement.target, WHOLE, PROBE)])
         locks = touched.locks()
         rows = {row.lock: row for row in touched.rows}
         if judgement.is_insert:
@@ -184,7 +205,11 @@ class Locking:
         return AccessSet([*kept, *probes], found=touched.found())
 
     def _replaced(self, rewritten: Statement, original: Judgement) -> TouchedRows | None:
-        """Try a write with OR REPLACE. Return None if that fails, or if SQLite does not read the new text so."""
+        """Try a write that was ``rewritten`` with OR REPLACE, undo it, and return the rows that it touched.
+
+        Return None if it fails, or if SQLite reads the new text as another operation, or as one that still skips rows
+        or is an upsert.
+        """
         with suppress(apsw.SQLError, apsw.ConstraintError, apsw.BindingsError, StatementError):
             judgement = self._judge.check(rewritten.sql)
             is_same = (judgement.operation, judgement.target) == (original.operation, original.target)
@@ -213,6 +238,11 @@ class Locking:
         self._connection.execute("ROLLBACK TO _raftsqlite_statement")
 
     def _select(self, statement: Statement) -> Result:
+        """Run a SELECT ... FOR UPDATE, and return its result with the locks that it needs.
+
+        The key columns of the locked tables are added to the SELECT, and removed from its result. If that is not
+        possible, the statement locks the whole of each table that it reads.
+        """
         select = parse_locking_select(statement.sql)
         named = {} if select is None else {alias: self._keys_of(table) for alias, table in select.locked.items()}
         tables = {alias: table for alias, table in named.items() if table is not None}

@@ -1,7 +1,8 @@
-"""The proof that a large statement has met none of the others' row locks, without finding its own.
+"""A proof that a large statement has written no row that another transaction has locked.
 
-Others have few locks, and get no new ones under the write lease. So it is far quicker to look for theirs among the
-statement's rowids than to name and lock each of its rows, while all writers wait.
+Other transactions have few locks, and get no new ones while this one has the write lease. So it is far quicker to
+look for their keys among the statement's rowids than to read and lock each of its rows, while all writers wait. If
+the proof succeeds, the statement holds its tables *in passing*: all of them but the rows that others have locked.
 """
 
 from __future__ import annotations
@@ -22,10 +23,11 @@ OthersLocks = Mapping[str, Collection[int]]
 
 
 def passes(connection: apsw.Connection, others: OthersLocks, touched: TouchedRows) -> bool:
-    """Return whether a statement certainly needs no lock that one of the ``others`` could keep from it."""
+    """Return whether a statement certainly needs no lock that conflicts with the ``others``. False if in doubt."""
     judgement = touched.judgement
     target = touched.target
-    may_collide = judgement.collisions.skips or judgement.is_upsert  # with rows that it does not write
+    # A write that skips rows, or an upsert, may have collided with rows that are not among its rowids.
+    may_collide = judgement.collisions.skips or judgement.is_upsert
     if "" in others or target is None or may_collide or not can_reread(touched):
         return False
     assigned = set(target.columns) if judgement.is_insert else target.columns_named(judgement.updated)
@@ -45,14 +47,21 @@ def passes(connection: apsw.Connection, others: OthersLocks, touched: TouchedRow
 
 
 def _has_table_or_value(keys: set[int], *, rekeys: bool) -> bool:
-    """Return whether the ``keys`` have their whole table, or may have a unique value that a statement has set."""
+    """Return whether ``keys`` lock the whole table, or may lock a unique value that the statement has set.
+
+    ``rekeys`` says whether the statement may have set any unique value. The key of such a value is a hash.
+    """
     return WHOLE in keys or (rekeys and max(keys, default=0) >= HASHED)
 
 
 def _has_row(
     connection: apsw.Connection, table: TableKeys, rowids: Sequence[int], keys: set[int], *, is_readable: bool
 ) -> bool:
-    """Return whether one of the written rows may have one of the ``keys``. Deleted rows are not readable."""
+    """Return whether one of the rows with these ``rowids`` may have one of the lock ``keys``.
+
+    If a row's key is not its rowid, it must be read. If the rows are not readable, as after a DELETE, the answer is
+    True.
+    """
     if table.is_named_by_rowid and min(rowids, default=1) > 0 and max(rowids, default=0) < HASHED:
         return not keys.isdisjoint(rowids)
     if not is_readable:

@@ -1,6 +1,8 @@
-"""The pinned form of a write: SQL that names the rows which the write changed, and their new values.
+"""The rewritten form of a write (``Pinned``): SQL that names the rows which the write changed, and their new values.
 
-Unlike the original, such a statement is not affected by what others commit later.
+Unlike the original, such a statement is not affected by what others commit later. ``DELETE FROM t WHERE n < 5``, for
+example, becomes a DELETE by the primary keys of the rows that it found. A row that another transaction adds before
+the COMMIT is then not deleted, even if it matches.
 """
 
 from __future__ import annotations
@@ -21,10 +23,10 @@ from .touched_rows import TouchedRow, TouchedRows
 def access_set(
     locked: AccessSet, touched: TouchedRows, rowcount: int, assigned: set[int], most_parameters: int
 ) -> AccessSet:
-    """Add the way to repeat the write that ``touched`` has recorded to the locks in ``locked``.
+    """Return the access set ``locked``, completed with the way to repeat the write that ``touched`` has recorded.
 
-    ``assigned`` holds the positions of the columns that the same SQL has changed before, and is extended. The pinned
-    form sets all of these, so that a loop's statements keep one shape.
+    ``assigned`` holds the positions of the columns that the same SQL has changed before, and is extended. The
+    rewritten form sets all of these, so that a loop's statements keep one shape, and can be merged.
     """
     table = touched.target
     rows = [row for row in touched.rows if not row.indirect]
@@ -54,7 +56,8 @@ def _with_pinned_form(
     assigned.update(place for row in rows for place in row.replaced)
     changed = [table.columns[place] for place in sorted(assigned)]
     rekeys = not table.unique_columns.isdisjoint(changed)
-    ordered = rekeys and "_rowid_" not in table.columns  # rows that pass a unique value on must keep their order
+    # One row may take the unique value that an earlier row has given up. So such rows must keep their order.
+    ordered = rekeys and "_rowid_" not in table.columns
     is_isolated = len(rows) == len(touched.rows) and table.is_isolated(rekeys=rekeys or rows[0].operation == "DELETE")
     if is_isolated and (ordered or not rekeys):
         return _as_row_local(locked, table, rows, changed, ordered=ordered)
@@ -87,7 +90,8 @@ def _why_not_pinned(touched: TouchedRows, rows: list[TouchedRow], rowcount: int)
     table = touched.target
     if table is None:
         return "it wrote to a view or a virtual table"
-    if table.has_triggers or table.resolves_by_fail:  # a pinned statement under FAIL would be outside the dialect
+    # With ON CONFLICT FAIL, the rewritten form would be a write that the backend's SQL dialect refuses.
+    if table.has_triggers or table.resolves_by_fail:
         return f"{table.name} has {'triggers' if table.has_triggers else 'ON CONFLICT FAIL'}"
     if touched.keeps_rowids:
         return f"it names the rowid of {table.name}"
@@ -111,12 +115,12 @@ def _has_lost_identities(touched: TouchedRows, table: TableKeys, rows: list[Touc
 
 
 def _pinned(table: TableKeys, rows: list[TouchedRow], changed: list[str], *, ordered: bool) -> Pinned:
-    """Return the statement that writes ``rows``. Unless it is ``ordered``, an UPDATE goes by rowid."""
+    """Return the statement that writes ``rows``. Unless it is ``ordered``, SQLite chooses the order of an UPDATE."""
     return _filled(_shape(table, frozenset([row.operation for row in rows]), tuple(changed), ordered=ordered), rows)
 
 
 class _Shape(NamedTuple):
-    """A pinned statement without values, and a function that takes those from a row."""
+    """A rewritten form without values, and a function that takes those from a row."""
 
     pinned: Pinned
     values_of: Callable[[Row], Row]
@@ -146,7 +150,8 @@ def _shape(table: TableKeys, operations: frozenset[str], changed: tuple[str, ...
     numbers = {column: number for number, column in enumerate(changed, len(key) + 1)}
     given = {column: f"_raftsqlite.column{number}" for column, number in numbers.items()}
     where = " AND ".join(f"{name}.{column} = _raftsqlite.column{number}" for number, column in enumerate(key, 1))
-    if ordered:  # only an INSERT keeps the order of its rows; it reads their unchanged columns from the table
+    # Only an INSERT keeps the order of its rows, so use an upsert. It reads the unchanged columns from the table.
+    if ordered:
         selected = ", ".join(given.get(column, f"{name}.{column}") for column in stored)
         before = f"INSERT INTO {name} ({', '.join(stored)}) SELECT {selected} FROM ("
         after = f") AS _raftsqlite CROSS JOIN {name} WHERE {where}{upsert}"

@@ -1,6 +1,11 @@
 """The rows of a statement that is too large to record. They are read from the tables, before and after it runs.
 
-A recording holds every former value of each row. This keeps only the keys, and the values that the statement sets.
+A recording holds every former value of each row. To need less memory, this module keeps only each row's keys, and the
+values that the statement sets:
+
+1. The statement runs once, which tells the rowids that it writes, and is undone.
+2. :class:`RereadRows` reads the keys of those rows.
+3. The statement runs again, and :meth:`RereadRows.name_rows` reads the rows as it has left them.
 """
 
 from __future__ import annotations
@@ -18,11 +23,15 @@ from ..text import quoted
 from .touched_rows import TouchedRow, TouchedRows
 
 MAX_VALUE_BYTES = 32 * 1024 * 1024
-"""The most bytes of new values that are kept. Above that, the rows are locked, but the write is not pinned."""
+"""The most bytes of new values that are kept. Above that, the write locks its rows, but has no rewritten form."""
 
 
 class _FormerTable(NamedTuple):
-    """A written table before the statement: its ``size`` in rows, and each written row's ``former`` keys, if any."""
+    """A table that the statement writes, as it was before the statement.
+
+    ``former`` has the values at ``key_places`` for each written rowid, or None if that row did not exist yet.
+    ``size`` is the number of all rows in the table.
+    """
 
     keys: TableKeys
     key_places: list[int]
@@ -46,7 +55,7 @@ def can_reread(touched: TouchedRows) -> bool:
 
 
 class RereadRows:
-    """The reading of the rows that one statement writes. Make it on the state before the statement.
+    """A reader of the rows that one statement writes. Create it while the database is as before the statement.
 
     ``first`` is the recording of a run that has been undone, which tells the rowids.
     """
@@ -64,7 +73,10 @@ class RereadRows:
                 self._tables[keys.name] = _FormerTable(keys, places, former, self._count(keys))
 
     def name_rows(self, second: TouchedRows) -> None:
-        """Give their rows to the recording of the run that stays, unless that has written others."""
+        """Read the rows after the second run, and pass them to its recording, ``second``.
+
+        Do nothing if the rows cannot be identified, for example because the two runs have written different rowids.
+        """
         try:
             rows = [row for keys, rowids in second.rowids() for row in self._rows(keys, rowids)]
         except (_Unnamed, UnicodeDecodeError):
@@ -104,7 +116,7 @@ class RereadRows:
         return sorted(set(places).difference(table.key_places))
 
     def _kept_values(self, table: _FormerTable, row: Row, assigned: list[int]) -> Row:
-        """Return a row in which only its keys are left, and its new values while those are within the limit."""
+        """Return ``row`` with None for all columns but its keys and, within MAX_VALUE_BYTES, its new values."""
         width = len(table.keys.columns)
         written = range(width) if self._judgement.is_insert else assigned
         if self._value_bytes <= MAX_VALUE_BYTES:
@@ -131,7 +143,7 @@ def _key_places(keys: TableKeys) -> list[int]:
 
 
 def _changed_keys(table: _FormerTable, former: Row, now: Row) -> dict[int, Any]:
-    """Return the former values of those keys that have changed, by place. Raise _Unnamed if they name the row."""
+    """Return the former values of the changed key columns, by place. Raise _Unnamed if the row's identity changed."""
     pairs = zip(table.key_places, former, strict=True)
     changed = {place: old for place, old in pairs if old != now[place] or type(old) is not type(now[place])}
     if any(table.keys.columns[place] in table.keys.identity.expressions for place in changed):

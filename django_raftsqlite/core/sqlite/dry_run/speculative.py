@@ -33,8 +33,11 @@ from .locking import Locking, replay, with_new_ids
 
 _REFUSED = frozenset({"BEGIN", "COMMIT", "END", "VACUUM", "ATTACH", "DETACH"})
 _ON_TOP = "_raftsqlite_on_top"
-_BEGIN_TIMEOUT_MS = 2000  # apply has finished by then; the wait covers another process that is exiting
+# The wait for SQLite's write lock. Apply has finished before a transaction begins here, so the wait only covers
+# another process that is exiting.
+_BEGIN_TIMEOUT_MS = 2000
 _MAX_CACHED_TABLES = 4096
+# With less free space than this, SQLITE_FULL is blamed on the disk that has the database.
 _FULL_BELOW_BYTES = 1024 * 1024
 
 
@@ -67,9 +70,13 @@ class SpeculativeConnection:
         self._cache = WriterCache(self._connection)
         self._has_foreign_functions = bool(self._connection.registry.foreign)
         self._reached: ReachedTables | None = None
+        # _records: whether the current transaction's changes are recorded, for seen(). _disturbed: whether some
+        # recorded changes were rolled back again, which apply will never make.
         self._records = self._disturbed = False
-        self.changed_schema = False  # since begin()
-        self.does_upkeep = False  # whether it has changed the schema or checked the data, which may take long
+        # Whether a statement has changed the schema since begin().
+        self.changed_schema = False
+        # Whether the transaction has changed the schema or checked the data. Such work may take long.
+        self.does_upkeep = False
         self._on_top = self._takes_locks = False
         self._definitions = 0
         self._locking: Locking | None = None
@@ -95,7 +102,8 @@ class SpeculativeConnection:
             lineage = self.base and self.base.lineage
             self.base, definitions = read_place(connection)
             if not definitions or definitions != self._definitions or lineage != self.base.lineage:
-                self._forget_schema()  # a count of 0, or another lineage's, says nothing
+                # The count of schema changes proves nothing if it is 0, or if it belongs to another lineage.
+                self._forget_schema()
             if definitions != self._definitions:
                 self._definitions = definitions
                 self._recorder.schema_changed()
@@ -119,7 +127,11 @@ class SpeculativeConnection:
         self._on_top = True
 
     def record(self, *, takes_locks: bool = False, meets_locks: bool = False) -> None:
-        """Record the changed rows of the transaction just begun. If it takes or meets locks, give it access sets."""
+        """Start to record the changed rows of the transaction that has just begun.
+
+        Its statements also get access sets if it ``takes_locks`` on rows, or if it ``meets_locks``, which means that
+        other transactions have row locks.
+        """
         self._takes_locks = takes_locks
         if takes_locks or meets_locks:
             self._locking = Locking(
@@ -198,7 +210,7 @@ class SpeculativeConnection:
         except Exception as error:
             converted = convert_error(error)
             if converted.code == apsw.SQLITE_FULL and free_bytes(self._path.parent) < _FULL_BELOW_BYTES:
-                # Otherwise the message names the folder of the temporary files, which are deleted by now.
+                # Name the database's folder. The usual message names the folder for temporary files instead.
                 where = f"no space is left in {self._path.parent}, where the database is"
                 converted = StatementError(converted.code, f"{error} ({where})")
             if verb in DML and not converted.keeps:
@@ -265,7 +277,8 @@ class SpeculativeConnection:
         interrupted = self._connection
         interrupted.set_update_hook(None)
         self._rollback()
-        with interruptions.suppress(apsw.Error, OSError):  # without a free descriptor, the old one has to do
+        # If no file descriptor is free for a new connection, keep the old one.
+        with interruptions.suppress(apsw.Error, OSError):
             self.open()
             interrupted.close(True)
 

@@ -34,6 +34,7 @@ logger = logging.getLogger("django_raftsqlite.sqlite")
 VIEWS_KEPT = 8
 """The number of views that a process keeps open. It opens more only for statements that have waited for one."""
 VIEW_WAIT_SECONDS = 0.1
+"""How long a statement waits for an idle view while VIEWS_KEPT are in use, before it opens another."""
 
 
 class NoView(Exception):
@@ -41,7 +42,10 @@ class NoView(Exception):
 
 
 class Catalog:
-    """The keys and hashed definitions of the tables in one version of the schema. A race only repeats a read."""
+    """A cache of the tables' keys and hashed definitions, for one version of the schema.
+
+    Threads share it without a lock. If two of them miss the same table, both read it, and store the same value.
+    """
 
     def __init__(self, lineage: bytes, definitions: int) -> None:
         self.lineage = lineage
@@ -73,8 +77,11 @@ class CommittedState(NamedTuple):
 class View:
     """A snapshot of the database, on which one transaction's writes are replayed. Nothing here can commit.
 
-    ``borrower`` is the transaction that uses the view now. ``content`` is that transaction's name for the writes that
-    the view holds, by which it finds the view again.
+    - ``borrower`` is the transaction that uses the view now, or None if the view is idle.
+    - ``content`` is a token that a transaction sets to say which writes the view holds. With the same token, it gets
+      this view back for its next statement, and needs no replay if nothing was committed meanwhile.
+    - ``committed`` describes the snapshot without those writes.
+    - ``generation`` identifies the database file. It changes when the file is replaced.
     """
 
     committed: CommittedState
@@ -143,7 +150,10 @@ class View:
         return bool(self._foreign) and not self._foreign.isdisjoint(scan(sql).words)
 
     def inserts_alone(self, sql: str) -> bool:
-        """Return whether the rows and ids of an INSERT of values depend only on those with which they collide."""
+        """Return whether an INSERT of values is unaffected by the transaction's earlier writes, unless it collides.
+
+        Such an INSERT can run on a view that lacks those writes.
+        """
         table = self._keys_of(target_table(sql))
         if table is None or not table.is_plain or table.name.startswith(PREFIX) or self.names_foreign_code(sql):
             return False
@@ -159,7 +169,11 @@ class View:
         self._connection.execute("ROLLBACK TO mark")
 
     def next_id(self, sql: str) -> NewIds | None:
-        """Return the id that an INSERT of one row would take from a counter, unless it may lock anything else."""
+        """Return the id that an INSERT of one row would take from its table's AUTOINCREMENT counter.
+
+        Return None for any other statement, and if the INSERT may need more locks than that id, as for a unique value
+        or a trigger. The caller can then not ask for the locks before the dry run.
+        """
         table = self._keys_of(target_table(sql)) if ONE_ROW.fullmatch(sql) else None
         if table is None or not (table.automatic and table.reservable) or table.uniques or table.has_triggers:
             return None
@@ -167,7 +181,7 @@ class View:
         return None if table.name.startswith(PREFIX) else NewIds(table.name, table.automatic, first, first, True)
 
     def continue_ids_from(self, table: str, first: int) -> None:
-        """Make ``first`` the next id of a table with AUTOINCREMENT, unless that has passed it."""
+        """Make ``first`` the next id of a table with AUTOINCREMENT, unless its counter is higher already."""
         with self._connection.counters.uncounted():
             for write in reservation(table, first - 1):
                 self._connection.execute(*write)
@@ -188,8 +202,9 @@ class View:
 class ViewPool:
     """The private views of one process on one file. Thread-safe.
 
-    A view is only a cache. It is lent for one statement, and holds no snapshot in between. ``permit`` is that of the
-    :class:`~..file.readers.ReaderPool`. A forked child must neither use nor close the pool.
+    A view is only a cache: its writes can always be replayed on another. It is lent for one statement, and holds no
+    snapshot in between. ``permit`` returns the file's generation, or raises while the file must not be read, as for
+    the :class:`~..file.readers.ReaderPool`. A forked child must neither use nor close the pool.
     """
 
     def __init__(self, path: Path, registrars: Iterable[Registrar], permit: Callable[[], int]) -> None:
@@ -198,6 +213,7 @@ class ViewPool:
         self._permit = permit
         self._changed = Condition()
         self._views: list[View] = []  # the most recently used is last
+        # The borrowers that are opening a new view. Each counts against VIEWS_KEPT already.
         self._openers: set[object] = set()
         self._catalog = Catalog(b"", 0)
         self._closed = self._has_warned = False
@@ -242,7 +258,7 @@ class ViewPool:
         return view
 
     def refusals_of_schema(self) -> list[tuple[str, str]]:
-        """Return the tables and views that put writes outside the dialect, with why. Raises as :meth:`borrow`."""
+        """Return each table or view whose definition makes writes be refused, with why. Raises as :meth:`borrow`."""
         borrower = object()
         try:
             return list(refusals_of_schema(self.borrow(borrower, borrower, {}).private.connection))
@@ -250,7 +266,11 @@ class ViewPool:
             self.discard(borrower)
 
     def _take(self, borrower: object, content: object) -> View | None:
-        """Return the best idle view, or None if the caller should open another."""
+        """Reserve an idle view for ``borrower``, or return None if the caller should open another.
+
+        The order of preference is a view with the wanted ``content``, one with no content, a new one if there is
+        room, and the least recently used one, whose content is then lost.
+        """
         with self._changed:
             if self._views and (last := self._views[-1]).content is content and last.borrower is None:
                 last.borrower = borrower
@@ -283,7 +303,7 @@ class ViewPool:
         self.discard(view.borrower)
 
     def forget(self, content: object) -> None:
-        """Note that nobody needs some content any more."""
+        """Mark the views that hold ``content`` as free for any transaction, since those writes are outdated."""
         for view in tuple(self._views):
             if view.content is content:
                 view.content = None

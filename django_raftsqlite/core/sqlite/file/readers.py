@@ -85,7 +85,8 @@ class ReaderPool:
     def _open(self, generation: int) -> SQLiteConnection:
         connection = open_reader(self._path, self._registrars)
         connection.generation = generation
-        if not self._opened:  # the choice is per process, and this one may not host the node
+        # Each process chooses its folder for temporary files. Do it here too, since this one may not host the node.
+        if not self._opened:
             use_best_temporary_folder(self._path)
         with self._registry:
             self._opened.add(connection)
@@ -104,11 +105,14 @@ class ReaderPool:
     def free_snapshots(
         self, *, drain_before: float, end_before: float, stop: Callable[[], bool] = lambda: False
     ) -> list[Snapshot]:
-        """Free the snapshots of old reads, which block checkpoints. Return those that transactions have lost.
+        """Free the snapshots of old reads, which block checkpoints. Return the snapshots taken from transactions.
 
-        A partly read SELECT outside a transaction's snapshot moves its unread rows to a temporary file if it began
-        before ``drain_before`` (a `monotonic()` time). A transaction that has not written loses a snapshot from
-        before ``end_before``, after its SELECTs have done the same.
+        ``drain_before`` and ``end_before`` are `monotonic()` times:
+
+        - A partly read SELECT outside a transaction's snapshot is *drained* if it began before ``drain_before``. Its
+          unread rows move to a temporary file, so the application notices nothing.
+        - A transaction that has not written loses its snapshot if that dates from before ``end_before``. Its partly
+          read SELECTs are drained first.
 
         Any thread may call this method. It takes as long as reading those rows, unless ``stop()`` ends the SELECTs.
         """
@@ -125,7 +129,8 @@ class ReaderPool:
         """Return a connection to the pool. Close it if ``reuse`` is false or it has temporary or attached tables."""
         if isinstance(connection, SQLiteConnection):
             connection.snapshot = None
-            # The garbage collector clears the weak references to the reader of a Connection that was never closed.
+            # If a Connection was never closed, the garbage collector has cleared the weak references to its reader.
+            # That reader is missing from _opened, where oldest_snapshot() looks, and so is not reused.
             reuse = reuse and not connection.private and connection in self._opened
         if reuse and isinstance(connection, SQLiteConnection):
             try:

@@ -53,9 +53,14 @@ LARGEST_KEPT = 64 * 1024
 NOT_ALONE = "a restore must be alone in its entry"
 
 BRIEF_SECONDS = 0.025
-"""The time limit for applying entries on a thread that must not block. The limit is half a heartbeat."""
+"""The time limit for applying entries on the loop thread, which must not block. It is half a heartbeat."""
 MAX_BATCH_SECONDS = 0.15
-"""The time limit of any other batch. A long entry would withhold the earlier ones, which current reads may need."""
+"""The time limit of any other batch. A batch that exceeds it is undone, and its entries are applied one by one.
+
+Readers see no entry of a batch before its COMMIT. So one slow entry would hold back the earlier ones, for which
+current reads may be waiting.
+"""
+# The steps of SQLite's virtual machine between two checks of MAX_BATCH_SECONDS.
 _BATCH_STEPS = 20_000
 
 
@@ -109,9 +114,12 @@ class StateMachine:
         self._supported = NEWEST if supported is None else supported
         self._batching = self._brief = False
         self._batch: Draft | None = None
+        # The fixed outcomes of the current entry's requests that must not run, by position. See apply().
         self._failed: Mapping[int, Outcome] = {}
         self._last_abort = 0
         self._committing = False
+        # _shown is the highest index that was committed since the file was opened. _showing is the same, except that
+        # it rises just before a COMMIT, since readers may see the entry before the COMMIT returns.
         self._shown = self._showing = 0
         self.work: Work | None = None
         self.vacuumed = 0
@@ -136,7 +144,8 @@ class StateMachine:
     def load(self) -> None:
         """Read the committed state from the file."""
         self.state = tables.load_state(self._connection)
-        self._shown = self._showing = max(self._shown, self.applied_index)  # a failed COMMIT has shown nothing
+        # Take back what will_show() has announced for a COMMIT that has failed.
+        self._shown = self._showing = max(self._shown, self.applied_index)
         self._origins = tables.load_origins(self._connection)
         self._parted = tables.load_parted(self._connection)
         self.archive = tables.load_archive(self._connection)
@@ -341,6 +350,8 @@ class StateMachine:
         self._runner.statement = ""
         if self._batching:
             return self._join(index, term, decode_entry(data))
+        # The results that are fixed for a restart of the entry, by position. None marks a request that must run once
+        # more to find out why it has failed (see TransactionLost).
         forced: dict[int, Decision | None] = {}
         self._failed = {abort.position: abort.outcome for abort in (aborts or {}).values()}
         self._last_abort = max(aborts or (0,))
@@ -646,6 +657,11 @@ class StateMachine:
         *,
         suspected: bool,
     ) -> Outcome:
+        """Run or refuse a request that has no outcome yet, and store its outcome in ``draft``.
+
+        ``forced`` is a result that an earlier attempt at this entry has fixed, and replaces the run. ``suspected``
+        marks the second run after SQLITE_FULL. ``seen`` is the hash of the changes that the author's dry run made.
+        """
         request = operation.request
         state = draft.state
         draft.ledger.heard_of(request, operation.low_water, state.version, state.time)

@@ -63,22 +63,28 @@ class Schema:
     """The facts about the current schema that decide which writes are direct. Names are in lower case.
 
     - ``definitions`` is the cluster's count of schema changes.
-    - ``is_provisional`` means that the file's log was still an older release's, which may count no changes.
+    - ``is_provisional`` means that the file is still at the protocol of an older release, which may not count schema
+      changes. ``definitions`` then cannot show that the schema has changed.
     - ``cookie`` is SQLite's `schema_version` of this node's file.
     - ``plain`` holds the functions and collations that a direct write may use.
     - ``computing`` holds the virtual tables, and the tables whose constraints, columns or indexes make calls that a
       direct write may not make.
-    - ``reacting`` holds the ``computing`` tables, and the tables on which a write runs triggers.
+    - ``reacting`` holds the tables that no direct write may change: the ``computing`` tables, views, tables with
+      triggers or that read the connection's counters, and all tables from which a foreign key cascades to those.
     - ``searched`` holds the tables in which deleting a row causes a full scan, for lack of an index on a foreign key.
       ``keys`` holds their referenced (table, column) pairs, whose update causes the same scan.
-    - ``views_count`` means that a view may read the connection's counters, such as `changes()`, and
-      ``views_name_rowids`` that one may read a rowid.
+    - ``views_count`` means that a view may read the connection's counters, such as `changes()`.
+    - ``views_name_rowids`` means that a view may read a rowid.
     - ``borrowing`` maps each table to the functions in its definitions that rely on the C library, such as `sin`.
     - ``indirect`` holds the views, virtual tables and functions through which a SELECT may read unnamed tables.
-    - ``parents`` maps a table to those that it refers to, and ``cascades`` to those on which its foreign keys act.
-    - ``spreading`` holds the tables and views whose writes may change other tables, apart from our derived ones.
-    - ``judgements`` has those on a reader, ``actions`` what statements do there, and ``hides_rowid`` whether
-      their tables have a rowid beside the primary key.
+    - ``spreading`` holds the tables and views whose writes may change other tables. The package's own triggers, for
+      inverted indexes and the change feed, do not count.
+    - ``parents`` maps a table to the tables to which its foreign keys refer.
+    - ``cascades`` maps a table to the tables that refer to it with an ON UPDATE or ON DELETE action.
+
+    The last three fields cache what a reader has found out about each SQL text. ``judgements`` says what kind of
+    write it is and whether it is refused, ``actions`` what it reads and writes, and ``hides_rowid`` whether its table
+    has a rowid beside the primary key.
     """
 
     definitions: int
@@ -132,11 +138,13 @@ class Schema:
         return True
 
     def _judgement(self, reader: Callable[[], SQLiteConnection], sql: str) -> Judgement:
-        """Judge a write that runs no trigger. The dry run of a refused one has the last word."""
+        """Judge a write that runs no trigger. A write that is refused here gets a dry run, which then decides."""
         try:
             return self.judgements.get(reader, sql)
         except apsw.SQLError:
-            return Judgement()  # it cannot be sent either, or only after a change of the schema, which apply notices
+            # The write does not compile, so it cannot be sent either. If it compiles later, the schema has changed,
+            # and apply refuses the write for that.
+            return Judgement()
 
     def _is_direct_change(self, judgement: Judgement, found: Classified) -> bool:
         deletes = judgement.operation == "DELETE" or judgement.collisions.replaces
