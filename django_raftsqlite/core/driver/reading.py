@@ -396,7 +396,7 @@ class SnapshotHolder(Protocol):
     def reader(self) -> Reader | None: ...
 
     def give_up(self, why: str) -> None:
-        """Release the snapshot. Later reads in the transaction fail with the reason ``why``."""
+        """Release the snapshot. If the transaction cannot go on with a newer one, it fails with ``why``."""
 
 
 class Readers:

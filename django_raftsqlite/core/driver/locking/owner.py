@@ -392,7 +392,7 @@ class RowLocks:
 
     @property
     def is_listed(self) -> bool:
-        """Whether the session has fetched the list of the others' locks. Only the leader that gave it accepts it."""
+        """Whether the session has fetched the list of the others' locks. A new leader would not know that list."""
         return self._listed is not _FREE
 
     def may_be_held(self, lock: RowLock) -> bool:

@@ -8,6 +8,8 @@ The higher that cost, the longer the job works between two yields:
 1. At a cost of 0.05 s, it works for at least 0.1 + 4 * 0.05 = 0.3 s.
 2. At a cost of 0.3 s, it works for at least 0.1 + 0.8 = 0.9 s, since DOUBLED_WORK_SECONDS caps the factor of 4.
 3. At a cost of 1 s, it works for at least 0.1 + 2 * 1 = 2.1 s.
+
+These times apply to a busy job. It may yield sooner if it idles, must wait for a row, or is about to commit.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ WAIT_SECONDS = 0.1
 Most transactions end sooner, and so never yield while they are busy.
 """
 WORK_FACTOR = 2
-"""Between two yields, a transaction works for at least WAIT_SECONDS plus this many times the cost of a yield."""
+"""Between two yields, a busy job works for at least WAIT_SECONDS plus this many times the cost of a yield."""
 DOUBLED_WORK_SECONDS = 0.8
 """WORK_FACTOR is doubled for up to this many seconds of work, so that cheap yields take a smaller share of the time.
 """

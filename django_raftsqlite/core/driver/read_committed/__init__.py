@@ -1,7 +1,9 @@
 """Transactions at the isolation level READ COMMITTED, whose statements each see the newest state.
 
-- ``transaction`` decides where each statement runs.
-- ``on_view`` runs statements beside other writers, and ``under_lease`` while the transaction has the write lease.
-- ``writing`` has what both of those work on, and ``own_view`` lends them a private view with the write set.
-- ``provisional_rowids.py``: refuses to read a rowid that its row may not keep.
+- ``transaction`` chooses the *runner* of each statement.
+- ``on_view`` has the runner that works on private views, while other transactions write too.
+- ``under_lease`` has the runner for the time in which the transaction has the write lease.
+- ``writing`` bundles the objects that both runners use, such as the write set and the locks.
+- ``own_view`` lends a runner a private view that holds the write set.
+- ``provisional_rowids`` refuses to read a rowid that its row may not keep.
 """

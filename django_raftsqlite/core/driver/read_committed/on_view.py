@@ -22,7 +22,8 @@ from .writing import Writing
 class ViewRunner:
     """Runs each statement on a borrowed private view, on which the write set is replayed if others have committed.
 
-    ``freshen`` waits for the read level. Without a ``barrier`` it may let the node lag, and then returns True.
+    ``freshen`` waits for the read level. With ``barrier=False``, it may return True instead, which means that the
+    node may still lag behind that level.
     """
 
     def __init__(self, writing: Writing, freshen: Callable[..., object]) -> None:
@@ -58,7 +59,8 @@ class ViewRunner:
             return None
         pace.asked(locks.waited - waited, len(run.needed), has_company=locks.has_company)
         write = run.as_write(changes_rows=writes)
-        if write.access_set.rows is not rows:  # SKIP LOCKED has chosen among them
+        # SKIP LOCKED has dropped some of the rows, so drop their hashes too.
+        if write.access_set.rows is not rows:
             before = [*map(dict(zip(rows, before, strict=True)).__getitem__, write.access_set.rows)]
         write.before = before
         return write
@@ -118,7 +120,7 @@ class ViewRunner:
         )
 
     def _make_room(self) -> None:
-        """Give up what other transactions could use, before a long wait."""
+        """Before a long wait, give back the view and the place in admission control, for other transactions."""
         self.view.give_back()
         self._writing.node.admission.leave(self._writing.activity.id)
 
@@ -128,7 +130,8 @@ class ViewRunner:
 
     def violates_foreign_keys(self) -> bool:
         """Return whether a deferred foreign key is certainly violated on the newest state."""
-        with suppress(NoView, OperationalError):  # COMMIT meets the same trouble
+        # If the check cannot be made, go on. COMMIT then meets the same error.
+        with suppress(NoView, OperationalError):
             self._await_read_level(barrier=True)
             with self.view.borrowed() as view:
                 return view.violates_foreign_keys

@@ -24,8 +24,14 @@ class NeedsSpeculation(Exception):
 class OwnView:
     """The view that has a transaction's write set. It is borrowed for each statement, and replayed if it is gone.
 
-    A job's INSERT of values needs no replay, since earlier writes matter only if it collides with them, which its
-    locks show. So an import runs on a *partial* view, and takes no longer for each row as it grows.
+    A job's INSERT of values skips the replay, and runs on a *partial* view, which lacks the earlier writes. So an
+    import takes no longer for each row as it grows. Earlier writes matter to such an INSERT only if it collides with
+    them, and its locks show that:
+
+    1. The job inserts a row with the unique value "a", and locks that value.
+    2. Another transaction commits, so the job's view is outdated.
+    3. The job inserts "a" again. On a partial view, that succeeds, and needs the lock on "a".
+    4. An earlier statement has that lock. So the INSERT runs again after a full replay, and fails as it should.
 
     ``on_replay`` is told how many seconds each replay took. The thread that holds the transaction's mutex owns the
     object.
@@ -35,7 +41,9 @@ class OwnView:
         self._writing = writing
         self._on_replay = on_replay
         self._view: View | None = None
-        self._content = object()  # the name by which a view with the whole write set, or its end, is found
+        # The token by which the pool finds this transaction's view again. A new token disowns that view.
+        self._content = object()
+        # Whether that view lacks the writes from before it was filled.
         self._is_partial = False
 
     @property
@@ -104,7 +112,8 @@ class OwnView:
             run.needs_write_set = True
             self.forget()
             return True
-        if found.references and not write_set.may_violate_foreign_keys:  # it may have deleted a parent
+        # The view cannot show whether an earlier statement has deleted a row to which the new rows refer.
+        if found.references and not write_set.may_violate_foreign_keys:
             parents = [RowLock(table, key, SHARED) for *_, table, key in found.references if key is not None]
             write_set.may_violate_foreign_keys = locks.had_before_statement(parents)
         return False
@@ -115,7 +124,10 @@ class OwnView:
         view.mark()
 
     def end_write(self, view: View) -> None:
-        """Note that the view's last write is undone, or will enter the write set unless :meth:`forget` follows."""
+        """Note that the view matches the write set again, since its last write was undone or will be added.
+
+        If the write is not added after all, the caller must call :meth:`forget`.
+        """
         self._writing.write_set.may_violate_foreign_keys |= view.violates_foreign_keys
         view.content = self._content
 

@@ -1,6 +1,7 @@
 """The refusal of statements that would read a rowid which its row may not keep.
 
-At read committed, COMMIT inserts a row by its values. So SQLite chooses a rowid anew if that is no column.
+At read committed, COMMIT inserts a new row again, by the values of its columns. If the table's rowid is not one of
+those, as with a text primary key, SQLite then chooses it anew. Until COMMIT, such a rowid is *provisional*.
 """
 
 from __future__ import annotations
@@ -39,8 +40,10 @@ def forget_committed_rowids(transaction: Transaction, is_between_blocks: Callabl
 def refuse_new_rowids(readers: Readers, transaction: Transaction, sql: str, classified: Classified) -> None:
     """Raise NotSupportedError if a statement reads the rowids of a table to which its transaction has added rows."""
     if not transaction.provisional_rowids or transaction.schema_words:
-        return  # after a change of the schema, nobody else can write before COMMIT
-    if classified.selects:  # a write; the executor has done this for a read
+        # After a change of the schema, nobody else can write before COMMIT, so the rowids will stay the same.
+        return
+    # This is a write that selects rows. For a read, the executor has checked the schema already.
+    if classified.selects:
         readers.check_schema()
     if not (may_name_rowid(sql) or readers.schema().views_name_rowids):
         return

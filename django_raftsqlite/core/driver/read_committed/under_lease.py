@@ -31,9 +31,16 @@ from .own_view import NeedsSpeculation, OwnView
 from .writing import Writing
 
 SIGN_OF_LIFE_SECONDS = 0.02
-"""The time after which a job on its own view tells the host that it is busy, and learns whether writers wait."""
+"""The seconds between a job's messages to the host, while the job has the lease and runs on its own view.
+
+The host sees none of the job's statements then. Each message shows that the job is busy, and the answer says whether
+other writers wait.
+"""
 VIEW_STATEMENT_SECONDS = 0.1
-"""The longest run of a statement on that view. The host would take a longer one for a pause."""
+"""The most seconds that a statement runs on that view, before it starts over on the speculative connection.
+
+The job sends no message during a statement, so the host would take a longer one for idleness.
+"""
 
 _SIGN_OF_LIFE = Statement("SELECT 1 /* the job's statements run in its own process */", None, 0, 0)
 
@@ -50,25 +57,28 @@ class Stage(Enum):
 
 
 class LeaseRunner:
-    """Runs the statements for one holding of the write lease.
+    """Runs a transaction's statements from the moment at which it gets the write lease until it gives that up.
 
-    Nobody else commits meanwhile. So a job ``uses_view``, which needs no replays and no requests, for as long as its
-    writes are row-local. Anything else, and a COMMIT under the lease, moves the write set to the speculative
-    connection for good.
+    Nobody else commits meanwhile. So a job can stay on its private view (``uses_view``), where its statements need
+    neither a replay nor a request to the host. The write set moves to the speculative connection for a write that is
+    not row-local, a statement that may be slow, a ROLLBACK TO that undoes writes, or a COMMIT under the lease. It
+    stays there for the life of this runner.
 
-    Meanwhile the transaction locks free rows without asking. So after the session has ended, nothing else may run
-    until :meth:`release` has succeeded.
+    Under the lease, the transaction locks free rows without asking the lock manager. So after the session has ended,
+    no statement may run until :meth:`release` has reported those locks.
     """
 
     def __init__(self, writing: Writing, on_idle: Callable[[], object]) -> None:
         self._writing = writing
         self._stage = Stage.NOTHING
-        self._has_run = False  # whether there may be locks that only the transaction knows
+        # Whether anything has run under this lease, so that there may be locks that the lock manager does not know.
+        self._has_run = False
         self.applied = 0  # the log index of the state on which the write set was replayed
         _, activity, deadline, lease, write_set, locks, _ = writing
         self.view = OwnView(writing, self._note_replay_on_view)
         self.uses_view = activity.is_job and not write_set.dependent
-        self._confirmed: CommittedState | None = None  # the view's state, once it is known to be the session's
+        # The view's state, once it has been found equal to the session's base.
+        self._confirmed: CommittedState | None = None
         self._sign_of_life_due = -inf
 
         def request(timeout: float, *, since: float) -> WriteSession:
@@ -146,7 +156,8 @@ class LeaseRunner:
     def _try_on(self, view: View, run: LockingStatement, *, writes: bool) -> None:
         """Do a dry run. Raise NeedsSpeculation if it may be slow, or is a write that is not row-local."""
         if view.names_foreign_code(run.statement.sql):
-            raise NeedsSpeculation  # the time limit is checked only after many calls of a function
+            # The time limit could not stop a slow function, since it is checked only after many calls.
+            raise NeedsSpeculation
         try:
             with TimeLimit(view.private.connection, VIEW_STATEMENT_SECONDS):
                 run.run(view.execute)
@@ -183,7 +194,8 @@ class LeaseRunner:
         self._has_run = True
         self.applied = committed.applied
         self._writing.write_set.base = self._session.base
-        self._writing.pace.replayed_under_lease(0.0)  # for a view that has needed no replay
+        # Start the working time, in case the view has needed no replay.
+        self._writing.pace.replayed_under_lease(0.0)
 
     def _note_replay_on_view(self, seconds: float) -> None:
         _, _, deadline, lease, _, _, pace = self._writing
@@ -191,7 +203,8 @@ class LeaseRunner:
         pace.replayed_under_lease(seconds)
         deadline.postpone(seconds)
         self._send_sign_of_life()
-        self._session.allow(lease.timeouts_for_host())  # which withdraws a request to yield: this was no pause
+        # The host may have taken the replay for idleness, and asked the job to yield. This withdraws that request.
+        self._session.allow(lease.timeouts_for_host())
 
     def forget_view(self) -> None:
         """Go on with the speculative connection, where a ROLLBACK TO needs no replay."""
@@ -282,9 +295,12 @@ class LeaseRunner:
         self._writing.verify_locks()
 
     def _report_locks(self, *, knows_tables: bool) -> None:
-        """Ask for the locks that were taken under the lease. If it was lost, nobody may have had their rows since.
+        """Ask the lock manager for the locks that were taken under the lease, and tell it of the ids that were used.
 
-        The committed state ``knows_tables`` unless the transaction has changed the schema.
+        The lease may have been lost already. Raise TransactionConflict if another transaction has locked one of the
+        rows since, or may have written one.
+
+        ``knows_tables`` is false after a change of the schema, since the committed state may then lack the tables.
         """
         write_set = self._writing.write_set
         locks = self._writing.locks
@@ -307,10 +323,12 @@ class LeaseRunner:
         self._replay()
         if locks.contended:
             locks.acquire(write_set.parents())
-        if locks.is_listed:  # a new leader would refuse the COMMIT, which ends the lease
+        # A new leader would refuse this COMMIT, which ends the lease. So report the locks while it lasts.
+        if locks.is_listed:
             locks.flush(passing=False)
             with self._committed_state() as committed:
-                if read_base(committed.reader) == write_set.base:  # such a leader's first entry changes no row
+                # A new leader's first entry changes no row, so the write set has seen all that matters.
+                if read_base(committed.reader) == write_set.base:
                     self.applied = max(committed.applied, locks.flushed_floor)
         self._writing.verify_locks()
         self._session.commit(

@@ -38,7 +38,7 @@ class Limits(NamedTuple):
 
     @property
     def patience(self) -> float:
-        """The seconds for which a wait for the write lock may go on beyond the connection's timeout. Often 0."""
+        """The seconds for which a wait for the write lock may go on beyond the connection's timeout."""
         return self.write_lock - self.cluster
 
     @classmethod
@@ -120,7 +120,7 @@ def wait_for_write_lock(attempt: Callable[[float], T], limits: Limits, until: fl
             left = min(until, answered + limits.write_lock) - monotonic()
             if is_outage(error) or not limits.patience or left <= 0:
                 raise
-            # After LeaseTimeout, the host is known to be alive. So use one long attempt instead of many short ones,
+            # After LeaseTimeout, another writer is in the way. So use one long attempt instead of many short ones,
             # since a direct write would lose its place in the queue with each new attempt.
             seconds = min(limits.write_lock if isinstance(error, LeaseTimeout) else limits.cluster, left)
             time.sleep(RETRY_SECONDS)

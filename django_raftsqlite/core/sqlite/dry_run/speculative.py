@@ -71,7 +71,7 @@ class SpeculativeConnection:
         self._has_foreign_functions = bool(self._connection.registry.foreign)
         self._reached: ReachedTables | None = None
         # _records: whether the current transaction's changes are recorded, for seen(). _disturbed: whether some
-        # recorded changes were rolled back again, which apply will never make.
+        # recorded changes may have been rolled back again, which apply will never make.
         self._records = self._disturbed = False
         # Whether a statement has changed the schema since begin().
         self.changed_schema = False

@@ -78,8 +78,8 @@ class TouchedRow:
     def lock(self) -> RowLock:
         """The lock on the row itself.
 
-        After a DELETE or a change of a key column, the mode includes KEY. As on PostgreSQL, a transaction that makes
-        a reference to the row must then wait.
+        After a DELETE or a change of a unique column, the mode includes KEY. As on PostgreSQL, a transaction that
+        makes a reference to the row must then wait.
         """
         table = self.table
         rekeys = self.operation == "DELETE" or not table.key_places.isdisjoint(self.replaced)

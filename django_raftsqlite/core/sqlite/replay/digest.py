@@ -17,7 +17,7 @@ from ..text import quoted
 from .rowids import LARGEST_BYTES, watching
 
 _STREAM_ABOVE = 64 * 1024
-"""The size in bytes from which a changeset is hashed as a stream, and as it is listed."""
+"""The size in bytes from which a changeset is hashed in SQLite's own order of rows, and may be streamed."""
 
 MAX_MEMORY_BYTES = 8 * 1024 * 1024
 """The memory limit for recording a transaction. A recording holds the former content of every changed row."""
@@ -62,7 +62,10 @@ class Recorder:
         self._steps = 0
 
     def start(self, limit: int | None = None, is_needless: Callable[[], bool] = bool) -> None:
-        """Start recording. With a ``limit``, that is abandoned once it takes more bytes, or ``is_needless``."""
+        """Start recording.
+
+        With a ``limit``, the recording is abandoned once it takes more bytes than that, or ``is_needless()`` is true.
+        """
         shadow = self.shadow
         session = apsw.Session(self._connection, "main")
         self._session = session
@@ -94,7 +97,7 @@ class Recorder:
         return self._session is not None and self._session.enabled
 
     def feed(self, digest: hashlib.blake2b, *, keyed: bool = False, one_write: bool = False) -> bool:
-        """Add the recorded changeset to the hash ``digest``. If ``keyed``, add it :func:`by_key` with ``one_write``.
+        """Add the recorded changeset to the hash ``digest``. If ``keyed``, it first passes through :func:`by_key`.
 
         Return whether a row may have the largest possible rowid, after which SQLite would pick rowids at random.
         Raises apsw.SQLError if SQLite cannot produce the changeset. That depends only on the schema, and happens for

@@ -40,7 +40,8 @@ class Draft:
     backups: list[bytes] = field(default_factory=list)
     left: dict[bytes, tuple[int, bytes]] = field(default_factory=dict)
     redefined: bool = False
-    partial: bool = False  # the digest leaves changed rows out
+    # Whether the digest fails to cover some changed rows, as when they were only counted.
+    partial: bool = False
 
     @property
     def rules(self) -> Rules:
@@ -171,7 +172,9 @@ class Draft:
         since = former.since if former.build in {"", build} else state.applied_index
         state.reference = Reference(build, moving, since)
         save_reference(self.ledger.connection, state.reference)
-        if former.moving and state.reference != former:  # even thorough digests leave virtual tables out
+        # The members have run different SQLites, and even the thorough digests of that time leave virtual tables out.
+        # So order a comparison of the whole content.
+        if former.moving and state.reference != former:
             self.verifications.append(state.applied_index.to_bytes(16, "big"))
 
     def _begin_lineage(self, lineage: bytes) -> None:

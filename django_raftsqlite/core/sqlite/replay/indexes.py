@@ -27,8 +27,9 @@ from ..text import quoted
 
 logger = logging.getLogger("django_raftsqlite.sqlite")
 
-# The column -2 is an expression, and a column that is hidden in the way 2 is virtual. A companion repeats another
-# index with our own sort keys, which never change. So it is only stale beside another computed index.
+# In pragma_index_xinfo, cid = -2 marks an expression. In pragma_table_xinfo, hidden = 2 marks a virtual column.
+# A *companion* index repeats another index with the package's own sort keys, which never change. So it can only be
+# stale in a table that has another computed index.
 _COMPUTED = f"""
 WITH computed AS (
     SELECT i.tbl_name, i.name FROM sqlite_schema AS i WHERE i.type = 'index' AND (
@@ -62,17 +63,18 @@ def computed_indexes(connection: apsw.Connection) -> list[tuple[str, str]]:
 def may_rebuild(state: State, build: str) -> bool:
     """Return whether a member with the SQLite ``build`` may rebuild its indexes without the other members.
 
-    Before protocol 11, all members may share a stale index, and a write through a sound one would change other rows.
-    A member with another SQLite is safe from that, since it commits only confirmed results.
+    Before protocol 11, all members may have the same stale index. If one of them rebuilt it alone, a write that uses
+    the index could change other rows there than on the others. A member whose SQLite is not the cluster's reference
+    may rebuild all the same, since it commits only results that have been confirmed.
     """
     return rules_of(state.protocol).rebuilds_indexes or state.reference.build not in {"", build}
 
 
 def rebuild(connection: apsw.Connection) -> str:
-    """Rebuild the computed indexes. Return which of them the rows no longer fit, and why, or "".
+    """Rebuild the computed indexes. Return a description of those that cannot be built from the rows, or "".
 
-    Those stay as they were. So does an index whose function or collation is missing, which no statement can use.
-    Raises apsw.Error for a fault of the file or the disk.
+    Such an index stays as it was. So does an index whose function or collation is missing, which no statement can
+    use. Raises apsw.Error for a fault of the file or the disk.
     """
     problems = []
     for table, index in computed_indexes(connection):
@@ -96,12 +98,15 @@ def _explain(table: str, index: str, error: Exception) -> str:
 
 
 def rebuild_or_log(connection: apsw.Connection) -> None:
-    """Rebuild the computed indexes where nobody can be refused, as in a committed entry. Raises apsw.Error."""
+    """Rebuild the computed indexes, and only log those that fail. Raises apsw.Error.
+
+    This is for work that cannot be refused any more, such as a committed entry.
+    """
     log_problem(rebuild(connection))
 
 
 def log_problem(problem: str) -> None:
-    """Log a result of :func:`rebuild` that could not be refused."""
+    """Log the ``problem`` that :func:`rebuild` has returned, if there is one."""
     if problem:
         logger.error("%s. Queries may miss rows, and backups fail, until you mend the rows and run REINDEX", problem)
 

@@ -67,7 +67,8 @@ class Inserts:
             rows: Any = self._connection.execute(target.query, (rowid,)).fetchall()
         except UnicodeDecodeError:
             return None
-        if not rows or (target.is_watched and self._connection.counters.written() != 2):  # old changes were deleted
+        # A watched INSERT writes two rows. Any more means that old rows of the change feed were deleted too.
+        if not rows or (target.is_watched and self._connection.counters.written() != 2):
             return None
         parts = [target.header, *map(_encoded, rows[0])]
         if target.is_watched:
@@ -75,7 +76,8 @@ class Inserts:
         return b"".join(parts)
 
     def _look_up(self, table: str) -> Target | None:
-        # The table must have no trigger but a watch's, no ON CONFLICT clause, and the rowid as its primary key.
+        # The table's primary key must be its rowid. It must have no ON CONFLICT clause, and no triggers but those of
+        # the change feed.
         triggers: Any = self._connection.execute(
             "SELECT name FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE", (table,)
         ).fetchall()

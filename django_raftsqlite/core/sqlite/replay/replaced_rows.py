@@ -1,6 +1,8 @@
-"""The rows that REPLACE deletes from a watched table without firing a trigger (https://sqlite.org/lang_conflict.html).
+"""The rows that REPLACE deletes from a watched table without a trigger (https://sqlite.org/lang_conflict.html).
 
-The change feed cannot name such a row unless the new row has the very same primary key, so its consumers reload.
+A *watched* table is one whose changes the change feed records, by triggers. If the new row has the very same primary
+key as the deleted one, the feed names that key anyway. Otherwise the feed misses the deletion. So its consumers are
+told to reload the whole table.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ _RELOAD = f"""UPDATE {WATCHED} SET since = {NEWEST}
 
 
 class ReplacedRows:
-    """The watched tables of one schema from which REPLACE may delete rows unseen. It uses the apply connection."""
+    """The watched tables from which REPLACE may delete rows unnoticed, for one schema on the apply connection."""
 
     def __init__(self, connection: apsw.Connection, *, reads_whole_names: bool) -> None:
         self.reads_whole_names = reads_whole_names
@@ -47,12 +49,17 @@ class ReplacedRows:
         self._always |= self._indirect if any(map(replaces, triggers)) else set()
 
     def before(self, statements: Statements, *, defines: bool) -> list[tuple[str, int]]:
-        """Return the tables that a transaction puts at risk, for :meth:`after`. If it ``defines``, any may be."""
+        """Return the tables from which ``statements`` may delete rows unnoticed, each with the feed's newest id.
+
+        Pass the result to :meth:`after`. ``defines`` means that the statements change the schema. A REPLACE among
+        them then puts every watched table at risk.
+        """
         tables = self._watched if defines else self._with_second_key
         reached = self._always
         for sql in filter(replaces, (statement.sql for statement in statements)) if tables else ():
             reached = tables if defines else {target_table(self._as_read(sql)), *reached, *self._indirect}
-        with suppress(apsw.SQLError):  # raw SQL has dropped the feed's tables, on all nodes
+        # Raw SQL may have dropped the feed's tables. That error is the same on all nodes.
+        with suppress(apsw.SQLError):
             return [(table, self._connection.execute(f"SELECT {NEWEST}").get) for table in sorted(tables & reached)]
         return []
 

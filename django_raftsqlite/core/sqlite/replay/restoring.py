@@ -216,7 +216,10 @@ def definitions_in(path: Path) -> str:
 
 
 def keep_counters(path: Path, counters: Mapping[str, int]) -> None:
-    """Raise the counters of a prepared file, and mark it so that each node adds those of the replaced database."""
+    """Raise the AUTOINCREMENT counters of a prepared file to ``counters``.
+
+    The file is also marked, so that each node raises them further to those of the database that the file replaces.
+    """
     with _opened(path) as connection, connection:
         _raise_counters(connection, counters)
         connection.execute(f"CREATE TABLE {_KEEP_COUNTERS}(unused)")
@@ -240,7 +243,7 @@ def _raise_counters(connection: apsw.Connection, counters: Mapping[str, int]) ->
 
 
 def end_expiring_rows(connection: apsw.Connection) -> None:
-    """Delete all that expires by log time, such as cache entries, from a database that leaves its clock behind."""
+    """Delete the rows that expire by log time, such as cache entries, from a database that gets another log time."""
     for table, which in EXPIRING_ROWS.items():
         if connection.execute("SELECT 1 FROM sqlite_schema WHERE name = ?", (table,)).fetchall():
             connection.execute(f"DELETE FROM {table} WHERE {which}")

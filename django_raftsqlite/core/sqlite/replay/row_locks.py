@@ -1,7 +1,8 @@
 """The row locks that releases 0.4.0 to 0.8.0 published through the log. Only old logs need them.
 
 Such a transaction wrote one *record* into the metadata table, and further *segments* if it had many locks. They last
-as long as the transaction's claim of a named lock (:mod:`.locks`). Everything here is a rule of replay.
+as long as the transaction's claim of a named lock (:mod:`.locks`). The code here decides how those old entries are
+applied, so its results must stay the same.
 """
 
 from __future__ import annotations
@@ -21,7 +22,11 @@ _READ = "SELECT substr(key, 6), value FROM _raftsqlite_meta WHERE key > 'rows ' 
 
 
 class Record(NamedTuple):
-    """The ``tables`` in which a transaction holds locks, those with KEY, and the one in which it last waited."""
+    """The tables of one transaction's row locks.
+
+    ``tables`` has all in which it holds locks, and ``keyed`` those in which a lock has the mode KEY. ``awaited`` has
+    the table in which it last waited, if any.
+    """
 
     tables: frozenset[str]
     keyed: frozenset[str]

@@ -25,8 +25,9 @@ LARGEST_BYTES = b"\x7f" + b"\xff" * 7
 class Rowids:
     """A detector of tables that have used the largest possible rowid, where inserts fail or get random rowids.
 
-    The detector uses the apply connection, and gives the same answers on all nodes. ``as_read`` returns SQL in the
-    words that the log's present protocol sees in it.
+    The detector uses the apply connection, and gives the same answers on all nodes. ``as_read`` rewrites SQL so that
+    it splits into the same names as under the protocol of the entry being applied, since old protocols split
+    otherwise.
     """
 
     def __init__(self, connection: apsw.Connection, as_read: Callable[[str], str]) -> None:

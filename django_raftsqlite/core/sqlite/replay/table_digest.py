@@ -28,7 +28,7 @@ _TABLES = "SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = '
 _STORED_COLUMNS = "SELECT name FROM pragma_table_xinfo(?) WHERE hidden <> 2 ORDER BY cid"
 _VALUE = "CASE typeof({0}) WHEN 'text' THEN CAST({0} AS BLOB) ELSE {0} END"  # text may be invalid Unicode
 _BLOCK = 64
-"""The number of neighbouring rowids that share one integer, as its bits."""
+"""The written rowids are kept as bitmaps, to save memory. This is the number of neighbouring rowids in each."""
 _ROWIDS_PER_QUERY = 10_000
 _STATISTICS = ("sqlite_stat1", "sqlite_stat4")
 _ORDINARY_TABLES = "SELECT name, wr FROM pragma_table_list WHERE schema = 'main' AND type = 'table'"
@@ -90,10 +90,11 @@ class ReachedTables:
 
 
 class WrittenRows:
-    """The rows that one transaction has written on the apply connection.
+    """A hash of the rows that one transaction has written on the apply connection.
 
-    They are read back before each change of the schema, which might rename their table, and at the end. That takes
-    time in proportion to the written rows. Only a table in which SQLite does not name them is read in full.
+    The rows are read back at the end, and before each change of the schema, which might rename their table. That
+    takes time in proportion to the written rows. A whole table is read only if SQLite may not have reported all its
+    written rows, as for a table without rowids, or after a REPLACE.
     """
 
     def __init__(self, connection: apsw.Connection) -> None:
@@ -142,7 +143,9 @@ class WrittenRows:
 
     def _end_definition(self) -> None:
         sql, self._definition = self._definition, ""
-        if sql and traits(sql).verb != "DROP":  # which may delete other tables' rows through foreign keys
+        # Forget the rows that the change of the schema has reported. Keep them after a DROP, which may delete other
+        # tables' rows through foreign keys.
+        if sql and traits(sql).verb != "DROP":
             self._tables.clear()
             self._blocks.clear()
         if sql and _fills_a_table(sql):

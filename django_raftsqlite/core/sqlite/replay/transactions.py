@@ -44,7 +44,7 @@ from .write_sets import find_miswritten
 MAX_ROWS = 500
 """The most rows that a direct write may change and still have them hashed. Above that, nodes compare the count."""
 MAX_ROWS_WHILE_MOVING = 20_000
-"""The same while the members have different SQLites. Above that, they read the written rows back."""
+"""MAX_ROWS while the members run different SQLites. Above it, they read the written rows back and hash those."""
 
 _RETRIED = (apsw.BusyError, apsw.LockedError, apsw.InterruptError, apsw.ProtocolError)
 _DEFERRED_FAILED = StatementError(apsw.SQLITE_CONSTRAINT_FOREIGNKEY, "FOREIGN KEY constraint failed")
@@ -65,7 +65,8 @@ class Decision:
     changed: bool = False
     defined: bool = False
     changes: bytes = b""
-    partial: bool = False  # whether ``changes`` leaves rows out
+    # Whether ``changes`` fails to cover all changed rows, as a mere count does.
+    partial: bool = False
 
 
 def verbs(statements: Statements) -> frozenset[str]:
@@ -113,6 +114,7 @@ class TransactionRunner:
         self._replaced: ReplacedRows | None = None
         self._changed_schema = False
         self._rules = rules_of(1)
+        # Whether the members run different SQLites, which calls for a more thorough digest.
         self._moving = False
         self._written: WrittenRows | None = None
         self.statement = ""
@@ -330,7 +332,8 @@ class TransactionRunner:
             if decision.changed:
                 decision.changes = self._changes(keyed=self._rules.hashes_by_key, compared=seen is not None)
                 if seen is not None:
-                    keyed = seen.way is ChangeFormat.BY_KEY  # the dry run may precede the switch of the protocol
+                    # The dry run may have hashed in another format, if the cluster's protocol was raised since.
+                    keyed = seen.way is ChangeFormat.BY_KEY
                     is_same_way = keyed == self._rules.hashes_by_key
                     changes = decision.changes if is_same_way else self._changes(keyed=keyed, compared=True)
                     replayed = self._recorder.by_row() if seen.way is ChangeFormat.BY_ROW else changes[:SEEN_BYTES]
@@ -359,7 +362,8 @@ class TransactionRunner:
                 return None
             if LARGEST_BYTES in changes:
                 self._rowids.forget()
-            if self._rules.hashes_by_key and target.is_watched:  # else it is one write
+            # Without a row in the change feed, there is only one write, which by_key() would leave as it is.
+            if self._rules.hashes_by_key and target.is_watched:
                 changes = by_key(changes)
             decision.changes = hashlib.blake2b(changes, digest_size=32).digest()
         return decision
@@ -404,7 +408,11 @@ class TransactionRunner:
         return self._connection.counters.written().to_bytes(8, "big")
 
     def _changes(self, *, keyed: bool, compared: bool = False) -> bytes:
-        """Return the hash of the recording. A dry run, with which it may be ``compared``, has no count of writes."""
+        """Return the hash of the recorded changes, or their count if SQLite cannot list them.
+
+        ``compared`` means that the hash is compared with a dry run's. The shortcut for a single write is then not
+        taken, since a dry run has no count of writes, and never takes it.
+        """
         digest = hashlib.blake2b(digest_size=32)
         one_write = not compared and self._connection.counters.written() == 1
         try:
@@ -453,7 +461,7 @@ class TransactionRunner:
         return self._conclude(transaction, answer, rowcounts)
 
     def _conclude(self, transaction: LoggedTransaction, answer: Result | None, rowcounts: list[int]) -> Decision:
-        """Check what all statements of a transaction have left."""
+        """Check the deferred foreign keys and the rows' expected hashes, after a transaction's last statement."""
         connection = self._connection
         # Unlike COMMIT, the RELEASE of a nested savepoint does not check deferred foreign keys.
         if self._open_foreign_keys():
@@ -490,7 +498,8 @@ class TransactionRunner:
                 answers.append(self._run_statement(position, statement, suspected))
             except _Undone as undone:
                 answers.append(undone.error)
-                kept = undone.kept and len(statements) == 1  # as in autocommit, see OR FAIL above
+                # A group of one statement keeps the changes before an OR FAIL, as in autocommit mode.
+                kept = undone.kept and len(statements) == 1
                 break
             self._recorder.check_size()
         if kept and self._open_foreign_keys():

@@ -16,7 +16,11 @@ from ..errors import MalformedEntry
 from ..tables import State
 
 REVOCATIONS_KEPT = 10_000
-"""The number of revoked transactions whose names are stored. All transactions that are older count as revoked."""
+"""The number of revoked transactions whose names are stored.
+
+When older names are deleted, the log index of the newest of them is kept. Every transaction that first wrote or
+locked on a state before that index then counts as revoked.
+"""
 
 _REVOKED = "FROM _raftsqlite_meta WHERE key > 'revoked ' AND key < 'revoked!'"
 
@@ -119,7 +123,8 @@ def find_conflict(connection: apsw.Connection, expected: Preconditions, state: S
     found: Any = connection.execute(query, (f"revoked {expected.owner}", expected.since.to_bytes(8, "big"))).get
     if found:
         return "its row locks expired, or an operator ended it"
-    is_redefined = expected.definitions != state.definitions  # which ANALYZE also raises
+    # ANALYZE raises this count too. So a different count only means that each table's definition is compared.
+    is_redefined = expected.definitions != state.definitions
     for table, definition, select, keys, before, _ in expected.tables:
         if is_redefined and hash_definition(connection, table) != definition:
             return f"the table {table} was altered while it was open"
