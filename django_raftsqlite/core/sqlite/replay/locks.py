@@ -46,7 +46,10 @@ MAX_LEASE_MS = 86_400_000
 """The longest time for which a lock, or a position in its queue, may last without a renewal."""
 
 INTERNAL = "\x1f"
-"""The prefix of the names on which row locks depend. The names of an application's locks are printable."""
+"""The prefix of the named locks that kept older releases' row locks alive (:mod:`.row_locks`).
+
+It cannot clash with an application's locks, whose names are printable.
+"""
 
 _TABLE = f"{PREFIX}lock"
 _SCHEMA = f"""
@@ -244,7 +247,8 @@ class Locks:
             )
         if mine is not None:
             if not mine.held and request.act is not LockAction.RENEW and _is_first(mine, others):
-                mine = mine._replace(number=self._next(), held=True)  # granted only on request, so the owner is alive
+                # A waiter gets the lock only by a request of its own, which shows that it is still alive.
+                mine = mine._replace(number=self._next(), held=True)
             others = tuple(sorted((*others, mine), key=lambda claim: (not claim.held, claim.number)))
             self._earliest = min(self._earliest, mine.until)
         self._change(request.name, others)
