@@ -742,4 +742,4 @@ class Consensus(SyncObj):  # type: ignore[misc]
         """Do nothing: there is no command queue."""
 
     def _applyCommand(self, *_: object) -> None:  # noqa: N802, RUF100
-        raise NotImplementedError("commands are appended with append(), never queued or forwarded (audit A5, A9)")
+        raise NotImplementedError("commands are appended with append(), never queued or forwarded")
