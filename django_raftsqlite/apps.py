@@ -1,6 +1,6 @@
 """The Django app: commands, system checks and the admin page. It also opens the nodes when a web server starts."""
 
-from django.apps import AppConfig
+from django.apps import AppConfig, apps
 
 __all__ = ["RaftSQLiteConfig"]
 
@@ -21,7 +21,7 @@ class RaftSQLiteConfig(AppConfig):
         use_running_cluster()
         register_checks()
         guard_storages()
-        if self.apps.is_installed("django.contrib.sessions"):
+        if apps.is_installed("django.contrib.sessions"):
             from .ops.expired_sessions import clear_in_batches  # noqa: PLC0415
 
             clear_in_batches()

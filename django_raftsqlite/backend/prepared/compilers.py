@@ -59,7 +59,8 @@ class Preparing:
         if not self._is_running or type(self.query) is not self.listed_query:
             return write()
         connection = self.connection
-        if watch_for(type(self), type(connection.ops)).is_patched():
+        classes: tuple[type, type] = type(self), type(connection.ops)
+        if watch_for(*classes).is_patched():
             return write()
         operations = type(connection.ops), len(vars(connection.ops))
         shape = Shape(self, type(self), connection.alias, operations, self.options())

@@ -130,8 +130,9 @@ def _has_fixed_columns(model: Any) -> bool:
     """Return whether a model's names and its order always mean the same columns. Some depend on the language."""
     meta = model._meta
     terms = (each.expression if type(each) is models.OrderBy else each for each in meta.ordering or ())
-    has_plain_order = all(type(each.name if type(each) is models.F else each) is str for each in terms)
-    return has_plain_order and all(is_stock(each.get_col) for each in set(map(type, meta.fields)))
+    has_plain_order = all(type(vars(each)["name"] if type(each) is models.F else each) is str for each in terms)
+    classes: set[Any] = set(map(type, meta.fields))
+    return has_plain_order and all(is_stock(each.get_col) for each in classes)
 
 
 def _sorts_by_column(term: Any) -> bool:

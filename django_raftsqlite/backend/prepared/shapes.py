@@ -242,9 +242,10 @@ def counts_rows(count: Any) -> bool:
 
 def _is_sum(node: Any) -> bool:
     """Return whether a node adds, subtracts or replaces NULL, and has no declared type or other option."""
-    if type(node) is Coalesce:
+    kind = type(node)
+    if kind is Coalesce:
         return not node._constructor_args[1]
-    is_combined = type(node) is CombinedExpression and node.connector in {"+", "-"}
+    is_combined = kind is CombinedExpression and node.connector in {"+", "-"}
     return is_combined and len(node._constructor_args[0]) == 3 and not node._constructor_args[1]
 
 
