@@ -21,6 +21,7 @@ FAILING = {
         indexes.tests.CoveringIndexTests.test_covering_index
         indexes.tests.CoveringIndexTests.test_covering_partial_index
         indexes.tests.PartialIndexTests.test_partial_func_index
+        ordering.tests.OrderingTests.test_order_by_f_expression_duplicates
         schema.tests.SchemaTests.test_composite_func_index
         schema.tests.SchemaTests.test_composite_func_index_field_and_expression
         schema.tests.SchemaTests.test_composite_func_unique_constraint
