@@ -9,7 +9,7 @@ _HOST_NAME = re.compile(r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)(\.(?!-)[A-Za-z0-9_-]{1,
 
 
 def parse_address(address: str) -> tuple[str, int] | str:
-    """``("host", port)``, an IPv6 host without its brackets; or what is wrong with it, in words."""
+    """Return ``(host, port)``, without an IPv6 host's brackets. For a bad address, return a text that says why."""
     host, colon, port = address.rpartition(":")
     if not colon or not port:
         return "it has no port"
@@ -20,10 +20,10 @@ def parse_address(address: str) -> tuple[str, int] | str:
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """Return host and port of an address that is in use already. Raises ValueError.
+    """Return the host and port of an address that is already in use. Raises ValueError.
 
-    It asks less of the host than :func:`parse_address`, which is for new addresses: what a running group has written
-    down must stay readable, whatever is asked of addresses today.
+    This checks the host less strictly than :func:`parse_address`, which is for new addresses. An address that a
+    running cluster has stored must stay readable, even if the rules for new addresses become stricter.
     """
     host, _, port = address.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
@@ -53,7 +53,7 @@ def _host_fault(host: str) -> str | None:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether what is sent to ``host`` stays on this machine; a name other than ``localhost`` is not trusted to."""
+    """Return whether ``host`` is a loopback address or ``localhost``. Any other name gives False."""
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:

@@ -19,12 +19,14 @@ NETWORK_FILE_SYSTEMS: Final = frozenset(
     {"afs", "beegfs", "ceph", "cifs", "gfs2", "gpfs", "lustre", "ncpfs", "nfs", "nfs4", "ocfs2", "smb3", "smbfs"}
     | {f"fuse.{name}" for name in ("ceph-fuse", "gcsfuse", "glusterfs", "juicefs", "rclone", "s3fs", "sshfs")}
 )
-"""The types that several machines mount at once."""
+"""The types of file systems that several machines mount at once."""
 HOST_FILE_SYSTEMS: Final = frozenset({"9p", "vboxsf", "virtiofs"})
-"""The types by which a virtual machine or a sandbox sees a directory of its host, which may be a local disk."""
+"""The file systems by which a virtual machine or a sandbox sees a directory of its host, which may be a local disk.
+"""
 
 MOUNTS = Path("/proc/self/mounts")
-_OCTAL: Final = re.compile(r"\\([0-7]{3})")  # how it writes a space in a path
+# MOUNTS writes a space in a path as an octal escape, such as \040.
+_OCTAL: Final = re.compile(r"\\([0-7]{3})")
 
 
 def free_bytes(folder: Path) -> float:

@@ -49,7 +49,10 @@ class KeyFile:
         return self.path is not None
 
     def loaded(self, *, once: bool = False) -> KeyFile:
-        """Return the keys as they are now. The file may be a pipe only if it is read just this ``once``."""
+        """Return a KeyFile that holds the file's present text, and so does not read the file again.
+
+        ``once`` means that the caller reads the file only this one time. Only then may the file be a pipe.
+        """
         if self.path is None or self.text is not None:
             return self
         try:
@@ -90,7 +93,10 @@ class KeyFile:
         return target.getvalue()
 
     def decrypted(self, data: bytes, what: str) -> bytes:
-        """Return the content of the small file ``what``, which may be plain. A damaged file has no content."""
+        """Return the content of a small file, which need not be encrypted. Return ``b""`` if it is damaged.
+
+        ``what`` names the file in error messages.
+        """
         if not data.startswith(MAGIC):
             return data
         if not self:
@@ -135,7 +141,11 @@ NO_KEY = KeyFile()
 
 
 class _Streams:
-    """The input and output of one call of pyrage, which disguises their exceptions, and drops the last write's."""
+    """The input and output of one call of pyrage, with a record of the exceptions that they raise.
+
+    pyrage turns such an exception into one of its own, and ignores one from the last write. So :meth:`run` raises the
+    recorded exception itself.
+    """
 
     def __init__(self, read: Read, write: Write) -> None:
         self._read = read

@@ -1,4 +1,4 @@
-"""Files that have their mode from the beginning, and are on the disk when they are said to be."""
+"""Helpers that create files with exact permissions, replace them atomically, and sync them to the disk."""
 
 from __future__ import annotations
 
@@ -55,9 +55,10 @@ def sync_descriptor(descriptor: int, *, data_only: bool = False) -> None:
 
 
 def sync(path: Path) -> None:
-    """Have a file's content, or the names in a folder, on the disk. Raises OSError.
+    """Sync a file's content, or the names in a folder, to the disk. Raises OSError.
 
-    Not for a database that this process has open: to close any descriptor of it drops SQLite's locks.
+    Do not use this on a database that this process has open. Closing any descriptor of a file drops the process's
+    POSIX locks on that file, and so SQLite's locks.
     """
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
@@ -83,11 +84,13 @@ def replacing(path: Path, *, draft: Path) -> Iterator[Path]:
 
 
 def put(path: Path, text: str, *, durable: bool, mode: int | None = None, shared: bool = False) -> None:
-    """Put a small file into a node's folder, or in the place of the one there: all of it, or nothing. Raises OSError.
+    """Create or replace a small file in a node's folder, atomically. Raises OSError.
 
-    ``durable``: its content is on the disk before it has its name; its name is the caller's matter. Without ``mode``,
-    whoever may enter the folder may read and write it: the next process to host the node may be another user's.
-    ``shared``: several processes may write it at the same time.
+    - With ``durable``, the content is synced before the file gets its name. The caller must sync the folder if the
+      name has to survive a power failure too.
+    - Without ``mode``, the file gets the read and write permissions of its folder, since the next host may run as
+      another user.
+    - ``shared`` means that several processes may write the file at the same time. Each then uses its own draft.
     """
     draft = path.with_suffix(f".{os.getpid()}" if shared else ".new")
     mode = path.parent.stat().st_mode & 0o666 if mode is None else mode
@@ -99,16 +102,21 @@ def put(path: Path, text: str, *, durable: bool, mode: int | None = None, shared
 
 
 def real_path(path: str | os.PathLike[str]) -> Path:
-    """Return a path without links. For a file that exists, this drops no time limit, as ``resolve()`` would."""
+    """Return a path with its symbolic links resolved.
+
+    ``Path.resolve()`` ignores any OSError, and so would swallow a TimeoutError that a signal handler raises for the
+    caller's time limit. If the file exists, this function lets that error pass.
+    """
     with suppress(OSError):
         return Path(os.path.realpath(path, strict=True))
     return Path(os.path.realpath(path))
 
 
 def make_folder(folder: Path, mode: int) -> None:
-    """Create a folder for files of ``mode``, and those above it; whoever may read the files may enter it.
+    """Create a folder, and its parents, for files with the permissions ``mode``. Raises OSError.
 
-    Its name is on the disk then. One that exists stays as it is. Raises OSError.
+    Whoever may read such files may enter the folder. The new folder's name is synced to the disk. An existing folder
+    is left as it is.
     """
     folder.parent.mkdir(parents=True, exist_ok=True)
     searchable = mode | (mode & 0o444) >> 2
@@ -118,7 +126,8 @@ def make_folder(folder: Path, mode: int) -> None:
         if folder.is_dir():
             return
         raise
-    # Whatever the umask. What a folder inherits, its files are to inherit, too: the group of several users.
+    # Undo the umask, but keep an inherited setgid bit. That bit gives new files the folder's Unix group, which
+    # several users may share.
     folder.chmod(searchable | folder.stat().st_mode & stat.S_ISGID)
     sync(folder.parent)
 

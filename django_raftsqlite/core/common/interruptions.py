@@ -4,10 +4,11 @@ A signal handler can raise any class. CPython runs it when a function begins, a 
 even within a ``finally`` or one of SQLite's callbacks. So code on a caller's thread keeps four rules:
 
 1. An ``except`` that would drop the exception, or take it for an answer, first calls :func:`raise_if_interruption`.
-   A time limit may be a TimeoutError, which is an OSError, so it uses this module's :class:`suppress`.
-2. Before it takes or gives back what others wait for, it passes the cleanup to :func:`on_interruption`.
-3. It takes a lock by ``with`` or by :func:`try_acquire`, and uses this module's Condition, Event, Future and
-   Semaphore. The standard library's take their locks in Python code, where an interruption leaves them held.
+   Use this module's :class:`suppress` too: a time limit may raise TimeoutError, which the standard
+   ``suppress(OSError)`` would drop.
+2. Before taking or releasing something that others wait for, pass the cleanup to :func:`on_interruption`.
+3. Take a lock by ``with`` or by :func:`try_acquire`, and use this module's Condition, Event, Future and Semaphore.
+   The standard library's take their locks in Python code, where an interruption leaves them held.
 4. A wait that ends at its own deadline raises :class:`InternalTimeoutError`, never a plain TimeoutError.
 """
 
@@ -56,7 +57,8 @@ class Condition(threading.Condition):
             return super().wait(timeout)
         except BaseException:
             if not self._is_owned():  # type: ignore[attr-defined]
-                self.acquire()  # it came just after the lock was given up for the wait
+                # The interruption came just after the lock was released for the wait.
+                self.acquire()
             raise
 
 
@@ -106,7 +108,10 @@ class suppress(contextlib.suppress):
 
 
 def is_done(future: futures.Future[Any], timeout: float) -> bool:
-    """Wait until a future is finished or cancelled, and return whether it is. Its own waits raise TimeoutError."""
+    """Wait up to ``timeout`` seconds until a future is finished or cancelled, and return whether it is.
+
+    ``Future.result()`` would raise a plain TimeoutError, which would count as an interruption.
+    """
     with future._condition:  # futures.wait() misses a cancellation, and a callback would drop an interruption
         return future._condition.wait_for(future.done, timeout)
 
@@ -114,7 +119,8 @@ def is_done(future: futures.Future[Any], timeout: float) -> bool:
 def is_interruption(error: BaseException) -> bool:
     """Return whether ``error`` is an interruption, or has replaced one.
 
-    That is a caller's time limit, an exception from a signal handler, or one that is no Exception.
+    An interruption is a caller's time limit, an exception from a signal handler, or a BaseException such as
+    KeyboardInterrupt.
     """
     return _interruption_in(error) is not None
 
@@ -122,7 +128,8 @@ def is_interruption(error: BaseException) -> bool:
 def raise_if_interruption(error: BaseException, *, foreign: bool = False) -> None:
     """Raise the interruption, if ``error`` is one or has replaced one.
 
-    Pass ``foreign`` after a call of code that has timeouts of its own, such as a storage's.
+    Pass ``foreign`` after a call of code that has timeouts of its own, such as a storage's. A plain TimeoutError then
+    counts as an ordinary error, unless a signal handler has raised it.
     """
     if (interruption := _interruption_in(error, foreign)) is not None:
         raise interruption

@@ -68,7 +68,8 @@ class LogQueue:
             return
         self._waiting.put((handler, record))
         if self._thread is None or not self._thread.is_alive():
-            with self._mutex, suppress(RuntimeError):  # without a thread, the record waits for the next one
+            # If no thread can be started, the record stays queued, and the next put() tries again.
+            with self._mutex, suppress(RuntimeError):
                 if self._thread is None or not self._thread.is_alive():
                     self._thread = threading.Thread(target=self._run, name=f"{OWN_THREADS}-log", daemon=True)
                     self._thread.start()

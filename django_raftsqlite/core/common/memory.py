@@ -20,7 +20,10 @@ GROUPS = Path("/sys/fs/cgroup")
 PAUSE_SECONDS = 5.0
 """The fewest seconds between two trims."""
 TIME_SHARE = 0.001
-"""The part of the time that trims may take, since they hold up allocations."""
+"""The largest share of the time that trims may take, since they hold up allocations.
+
+For example, after a trim that took 10 ms, the next one is due in 10 s.
+"""
 
 
 def memory_limit() -> int:

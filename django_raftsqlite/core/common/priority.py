@@ -3,10 +3,14 @@
 CPython takes the interpreter lock from a thread only if that thread has held it for a whole switch interval. A thread
 that runs one query after another releases it for a few microseconds in each, and has it back before a waiting thread
 is awake. A write needs the lock some thirty times, so one such reader in the leader's process would hold up the
-writes of the whole group. So a reader waits while a node's thread has work.
+writes of the whole cluster. So a reader waits while a node's thread has work.
 
-That is not enough for many readers. All would wake between two steps of a write, and the lock would then seldom go to
-the thread that the write needs next. So they sleep through the whole write, except in one part of each cycle.
+That is not enough for a *crowd*: several connections that read without a pause, in a process that is short of
+processor time. All would wake between two steps of a write, and the lock would then seldom go to the thread that the
+write needs next. So time is divided into cycles of 60 ms:
+
+1. In the first 40 ms, a crowd sleeps for as long as writes follow each other.
+2. In the last 20 ms, the crowd runs like any other reader, so that steady writes cannot starve it.
 
 Like the interpreter lock, this state belongs to the process, and any thread may change it. It affects speed only:
 every wait ends on its own, and a lost update costs one wait more or less.
@@ -24,20 +28,23 @@ from math import inf
 from .clock import monotonic
 
 MAX_WAIT_SECONDS = 0.01
-"""Seconds that one read waits at most."""
+"""The most seconds that one read waits, unless it is one of a crowd."""
 PAUSE_SECONDS = 0.05
 """Seconds between two reads after which a connection no longer counts as reading without a pause."""
 NAP_INTERVAL_SECONDS = 0.002
+"""The fewest seconds between two naps of the process's readers. A nap lets another thread take the lock."""
 NAP_SECONDS = 0.00001
-"""Seconds asked of the system, whose timer slack adds enough for another thread to wake up."""
+"""The seconds for which a nap asks. The system's timer slack adds enough for another thread to wake up."""
 WRITES_LAST_SECONDS = 0.25
 """Seconds after a write to a Raft log for which more writes are expected."""
 SATURATED_LOAD = 0.6
+"""The share of one processor that the process must use before its readers can count as a crowd."""
 LOAD_SECONDS = 0.25
-"""The share of a processor from which the process's readers are a crowd, and the time over which it is measured."""
+"""The seconds over which that share is measured."""
 CYCLE_SECONDS = 0.06
+"""The seconds of one cycle."""
 READERS_SECONDS = 0.02
-"""The length of a cycle, and of its last part, in which a crowd of readers runs although writes are under way."""
+"""The seconds at the end of each cycle in which a crowd of readers runs although writes are under way."""
 WRITE_SECONDS = 0.012
 """Seconds after a write to a Raft log in which its entry is likely to be applied, and the next one to arrive."""
 SERIES_SECONDS = 0.1
@@ -48,7 +55,7 @@ class Priority:
     """Knows which threads of this process's nodes have work, and holds readers back meanwhile.
 
     A thread that is woken by the network or the disk needs the interpreter lock even to say that it has work. So
-    while writes are expected, readers also take a nap every ``NAP_EVERY`` seconds.
+    while writes are expected, readers also take a nap every NAP_INTERVAL_SECONDS.
     """
 
     def __init__(self) -> None:
@@ -90,7 +97,8 @@ class Priority:
         wake = threading.Lock()
         wake.acquire()
         self._waiting.append(wake)
-        # Looked at again after the append, as end_work() looks for waiters after its own change.
+        # Check _working again after the append. If the last thread ended its work just before, end_work() has not
+        # seen this waiter, and nobody would wake it.
         if not (self._working and wake.acquire(timeout=seconds)):
             with suppress(ValueError):
                 self._waiting.remove(wake)

@@ -26,9 +26,12 @@ from .interruptions import Event, raise_if_interruption, suppress
 logger = logging.getLogger("django_raftsqlite.node")
 
 PAUSE_SECONDS = 0.2
+"""The seconds that a background thread sleeps after a shortage, before it begins its work again."""
 LOG_INTERVAL_SECONDS = 10.0
 START_SECONDS = 20.0
+"""The seconds after which a new thread that has not begun to run is taken to have died."""
 THREAD_BYTES = 32 * 1024 * 1024
+"""The bytes of memory that the process must be able to map before it starts a thread."""
 _ERRNOS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS, errno.EAGAIN})
 _TEXTS = ("can't start new thread", "can't allocate")
 """Python raises a plain RuntimeError if it lacks a thread or a lock, so only the text identifies the cause."""

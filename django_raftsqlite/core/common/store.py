@@ -1,4 +1,4 @@
-"""A bounded store of what has been found out about texts."""
+"""A bounded cache for results that are computed from texts, such as parsed SQL."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ _T = TypeVar("_T")
 
 
 class Store(Generic[_T]):
-    """Values by key, for texts of at most so many characters in all. When it is full, it begins anew.
+    """A cache whose entries may stand for ``most_characters`` characters of text in all. It is emptied when full.
 
     Any thread may use it without a lock. A race only repeats some work, or miscounts a little.
     """

@@ -1,30 +1,61 @@
-"""The timers that depend on each other. ``tests/unit/core/common/test_timing.py`` checks their relations."""
+"""The timers that depend on each other. A docstring names the relations that must hold if its value changes."""
 
 SURVIVED_STALL_SECONDS = 3.0
-"""The longest stall of its process or node through which a transaction keeps its row locks."""
+"""A transaction keeps its row locks if its process or its node stalls for up to this many seconds.
+
+No timer uses this value. It is the promise that ROW_LOCK_EXPIRY_SECONDS and LOCKING_GRACE_SECONDS must keep.
+"""
 ROW_LOCK_RENEW_SECONDS = 0.5
-"""The time between two renewals of a process's row locks."""
+"""The seconds between two renewals, by which a process tells the lock manager that it still needs its row locks."""
 ROW_LOCK_EXPIRY_SECONDS = 3.75
-"""The time without a renewal after which the lock manager revokes row locks, or drops a hint."""
+"""The seconds without a renewal after which the lock manager revokes a transaction's row locks, or drops its hint.
+
+1. A stall may begin just before a renewal is due. So this must exceed SURVIVED_STALL_SECONDS plus
+   ROW_LOCK_RENEW_SECONDS: 3 + 0.5 = 3.5 s.
+2. A dead process's rows must be free within 5 s, even under a new leader. So this plus RECLAIM_SECONDS must stay
+   below 5 s.
+"""
 UNWANTED_LOCK_EXPIRY_SECONDS = 60.0
-"""The same under gevent, where a slow statement stalls the process, as long as nobody wants the rows."""
+"""Replaces ROW_LOCK_EXPIRY_SECONDS for a process under gevent, as long as nobody wants its rows.
+
+Such a process cannot renew its row locks while one of its statements runs.
+"""
 MAX_STEP_SECONDS = 0.25
-"""The most by which the lock manager's clock advances at once. So no lock expires while the leader itself stalls."""
+"""The most seconds by which the lock manager's clock advances at once, so that a stall of the leader expires no lock.
+
+This must exceed TICK_SECONDS, or the clock would lose time at ordinary ticks.
+"""
 GRACE_SECONDS = 1.0
-"""The time that a transaction's process gets to yield, after which the write lock is revoked."""
+"""The seconds that a transaction gets to yield once that is due. The host may then revoke its write lock."""
 LOCKING_GRACE_SECONDS = 3.5
-"""The time that a transaction with unreported row locks gets to yield the write lock."""
+"""Replaces GRACE_SECONDS for a transaction that must report row locks before it yields.
+
+This must exceed SURVIVED_STALL_SECONDS, so that a stalled transaction keeps its locks. It must stay below the default
+of the option ``timeout`` (5 s), so that the waiting writers do not fail.
+"""
 PINNED_SHARE = 0.2
-"""About the share of its first run's time that a statement takes again, once it is pinned or dropped."""
+"""The estimated time to replay a statement in its rewritten form, as a share of the time of its first run.
+
+The same share is counted for a statement that a replay leaves out.
+"""
 PINNING_FACTOR = 20
-"""How many times as long as its statements ran a transaction may take to write its ids into them."""
+"""A transaction that has begun to yield gets extra grace: this many times the estimated time of its replay.
+
+It needs that time to pin its INSERTs, that is, to write their ids into their SQL. For example, a transaction with row
+locks whose replay would take 0.1 s gets LOCKING_GRACE_SECONDS + 20 * 0.1 = 5.5 s.
+"""
 
 OUTLIVES_HOST_SECONDS = 0.5
-"""The age from which row locks outlive the process that hosts their node."""
+"""The age, in seconds, from which a transaction's row locks should survive the end of its node's host.
+
+The followers must have a hint of the locks by then, so this must exceed HINT_AGE_SECONDS plus twice
+HINT_INTERVAL_SECONDS. A holder of the write lock that has idled for this long may be asked to report its row locks,
+even if no writer waits.
+"""
 HINT_AGE_SECONDS = 0.25
-"""The age from which the leader tells the followers about a transaction's row locks."""
+"""The age, in seconds, from which the leader includes a transaction's row locks in the hint that it sends out."""
 HINT_INTERVAL_SECONDS = 0.1
-"""The shortest time between two such hints."""
+"""The seconds between two of the leader's periodic checks for a changed hint. Must exceed TICK_SECONDS."""
 
 RECLAIM_SECONDS = 0.5
 """The time, in seconds, that a new leader waits for the members to resend requests, lease claims and row locks."""
@@ -36,7 +67,10 @@ election timeout, plus the new leader's wait for the members to resend their cla
 """
 
 TICK_SECONDS = 0.05
-"""The seconds between two ticks while a caller waits, and for a while after the Raft state has changed."""
+"""The seconds between two ticks while a caller waits, and for a while after the Raft state has changed.
+
+A *tick* is one round of the node's periodic work, on the loop thread.
+"""
 IDLE_TICK_SECONDS = 0.5
 """The seconds between two ticks at all other times."""
 LATE_TICK_SECONDS = 0.2
@@ -46,13 +80,21 @@ If a gap is longer, the leader's process was suspended and could not receive mes
 counted as silence of the lease holder.
 """
 REPORT_INTERVAL_SECONDS = 0.5
-"""The time between two reports of a member to the others."""
+"""The seconds between two of the regular reports in which a member tells the others its state."""
 RECENT_SECONDS = 2.0
-"""The age up to which the status treats a report as recent."""
+"""The age, in seconds, up to which the status treats a member's report as recent.
+
+An idle member must stay recent although two of its reports are lost. So this must exceed three times
+REPORT_INTERVAL_SECONDS, and three times IDLE_TICK_SECONDS.
+"""
 
 DIAL_BACK_SECONDS = 1.0
-"""How long this node waits for a peer to dial, as that peer normally does, before dialling the peer itself."""
+"""The seconds that a node waits for a peer whose turn it is to dial, before the node dials that peer itself."""
 MAX_DIAL_DELAY_SECONDS = 1.0
-"""The longest time between two attempts to reach a peer."""
+"""The most seconds between two attempts to reach a peer."""
 BOOTSTRAP_DELAY_SECONDS = 2.5
-"""How long a lone new node waits before it starts a cluster. It may have lost its disk, and have peers."""
+"""The most seconds that a sole founder with an empty log waits before it starts a cluster.
+
+The node may be a member that has lost its disk, and its former peers need time to dial it. So this must exceed
+DIAL_BACK_SECONDS plus MAX_DIAL_DELAY_SECONDS.
+"""

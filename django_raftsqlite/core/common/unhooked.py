@@ -1,4 +1,4 @@
-"""Connections that only this package has a say in."""
+"""SQLite connections that other libraries cannot alter through APSW's connection hooks."""
 
 from __future__ import annotations
 
@@ -20,10 +20,11 @@ _opening = _Opening()
 
 
 class _Hooks(UserList[Any]):
-    """The list of `apsw.connection_hooks`, which is empty to whoever opens a connection of the package's own."""
+    """A replacement for `apsw.connection_hooks`, which looks empty to a thread that opens an UnhookedConnection."""
 
     def __init__(self, hooks: Any) -> None:
-        self.data = hooks  # the same list: others may have it by another name
+        # Share the list instead of copying it, since a library may have kept a reference to it.
+        self.data = hooks
 
     def __iter__(self) -> Iterator[Any]:
         return iter(() if _opening.own else self.data)
@@ -33,7 +34,7 @@ class UnhookedConnection(apsw.Connection):
     """An APSW connection that ignores `apsw.connection_hooks`.
 
     Any library in the process may add functions there, which APSW calls with each new connection: to run ANALYZE, or
-    to change the meaning of double quotes. On one node of a group, that would produce other rows from the same log.
+    to change the meaning of double quotes. On one node of a cluster, that would produce other rows from the same log.
     """
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:

@@ -1,7 +1,7 @@
-"""The wait with a deadline, for what sends no notice and so has to be looked at again and again.
+"""Polling with a deadline, for a state whose change wakes no thread.
 
-A deadline is a time of ``clock.monotonic``. There is always a first look, and a last one after the last pause.
-Nothing here catches an exception or holds a lock, so an interruption passes.
+A deadline is a time of ``clock.monotonic``. The state is checked at least once, and again after every pause, even if
+that pause has crossed the deadline. Nothing here catches an exception or holds a lock, so an interruption passes.
 """
 
 from __future__ import annotations

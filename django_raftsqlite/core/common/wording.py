@@ -9,11 +9,11 @@ from difflib import get_close_matches
 from typing import Any
 
 UNKNOWN = "\N{EN DASH}"
-"""Stands where there is nothing to be told."""
+"""The placeholder that is shown for a missing value."""
 
 
 def kind(value: object) -> str:
-    """The type of what was found, in words; never the value, which may be a secret."""
+    """Return the type of a value in words. The value itself is never shown, since it may be a secret."""
     names = {
         dict: "an object",
         list: "a list",
@@ -75,7 +75,7 @@ def left_archive(archive: Mapping[str, Any], backup: Mapping[str, Any] | None) -
 
 
 def catching_up(told: Mapping[str, Any]) -> str:
-    """How far a member has come that catches up."""
+    """Describe the progress of a member that is catching up, from its entry in the status."""
     if told["size"] is None:
         shown = f"{told['entries']} log entries to apply"
     elif told["phase"] == "receiving":
