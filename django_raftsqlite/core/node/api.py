@@ -87,10 +87,14 @@ class Survey(NamedTuple):
 class ArchiveConfig:
     """The settings of the archive, a copy of the Raft log that is kept outside the cluster.
 
-    ``open`` returns the store. Committed entries are uploaded every ``interval`` seconds. While uploads fail, the
-    node keeps up to ``hold`` bytes of the log beyond the usual limit. ``survey`` judges the store, given the members'
-    last backup and the status's ``edits``. ``back_up`` takes the backup that is due after a switch to another
-    SQLite at a log index. ``require_mounted`` raises if the store has lost its disk.
+    - ``open()`` returns the store.
+    - ``interval`` is the seconds between two uploads of committed entries.
+    - ``hold`` is the bytes of the log that the node keeps beyond the usual limit while uploads fail.
+    - ``survey(config, backup, edits)`` finds out what can be restored from the store. ``backup`` is the members' last
+      backup, and ``edits`` has the log index after each change that another program may have made.
+    - ``back_up(config, index)`` takes the backup that is due when the cluster has switched to another SQLite at that
+      log index.
+    - ``require_mounted(config, store)`` raises if the store's disk or directory is missing.
     """
 
     open: Callable[[], ArchiveStore]
@@ -250,16 +254,16 @@ class Yields(IntEnum):
 
     NEVER = 0
     LATE = 1
-    """When it has been idle for ``lease_timeout``, at once or in all."""
+    """Yield after one pause of ``lease_timeout`` seconds, or when shorter pauses add up to that while others wait."""
     BUSY = 3  # the number is sent to the host, which may run another release
-    """When it has been idle for milliseconds, and also for requests about cluster-wide locks.
+    """Yield after a pause of milliseconds, and also for requests about cluster-wide locks.
 
     Short pauses do not add up, since the transaction also yields between statements.
     """
 
 
 class LockTimeouts(NamedTuple):
-    """The policy and the time limits, in seconds, of a transaction that holds the write lease.
+    """The policy and the time limits, in seconds, of a transaction that holds the write lock.
 
     - ``wanted`` is the longest time that a statement may run while other writers wait. This applies to an
       ``autocommit`` write, and in a transaction only to statements that could run forever, such as a SELECT.
@@ -268,8 +272,8 @@ class LockTimeouts(NamedTuple):
     - ``idle`` is the longest time between two statements while other writers wait. The node's ``lease_timeout``
       applies instead if that is longer.
     - ``yields`` is the transaction's policy, and ``pause`` the idle time after which it next yields.
-    - ``patience`` is the time for which other writers wait beyond their timeout. ``wanted`` ends no statement before
-      the oldest of them has waited about that long.
+    - ``patience`` is the time for which other writers wait beyond their timeout. If it is not 0, a statement that
+      exceeds ``wanted`` goes on until the oldest waiting writer has waited for nearly ``patience`` seconds.
     """
 
     wanted: float = inf
@@ -288,11 +292,16 @@ class LockTimeouts(NamedTuple):
 UNLIMITED = LockTimeouts()
 
 MAX_PAUSE_SECONDS = 0.05
-"""The longest :attr:`LockTimeouts.pause` of a transaction that yields soon."""
+"""The seconds up to which :attr:`LockTimeouts.pause` doubles at each yield, under the policy ``Yields.BUSY``."""
 
 
 class Urgency(IntEnum):
-    """How urgently the host wants a transaction to yield: not at all, if it can continue later, or anyhow."""
+    """How urgently the host wants a transaction to yield.
+
+    - NONE: the host has not asked.
+    - IF_SAFE: the transaction may keep the write lock if it could not continue after a yield.
+    - NOW: the transaction must give up the write lock, even if that leads to a conflict.
+    """
 
     NONE = 0
     IF_SAFE = 1
@@ -302,12 +311,13 @@ class Urgency(IntEnum):
 class Author(NamedTuple):
     """A description of the transaction, process and thread that opened a write session.
 
-    A transaction opens a new session for each new attempt, and ``transaction`` is the id that those sessions
-    share. ``age`` is the seconds since the transaction began. ``watcher`` is the id of the process's watcher, to
-    notify when other writers wait. The statements of a transaction that ``takes_locks`` get access sets.
-
-    One that has already ``waited`` for some seconds gets its place in the queue back. One that ``needs_committed``
-    does not run on top of COMMITs that are under way.
+    - ``transaction`` is the transaction's id. Each new attempt opens a new session, and all of them share this id.
+    - ``age`` is the seconds since the transaction began.
+    - ``watcher`` is the id of the process's watcher, which the host notifies when other writers wait.
+    - ``takes_locks`` means that the transaction uses row locks, so its statements get access sets.
+    - ``needs_committed`` means that its statements must not see the changes of COMMITs that are still under way.
+    - ``waited`` is the seconds for which its earlier requests have already waited for the write lock. The new request
+      is queued as if it had arrived that much earlier.
     """
 
     transaction: str = ""
@@ -343,7 +353,7 @@ class LeaseLost(Exception):
 
 
 class Conflict(LeaseLost):
-    """Apply has refused a COMMIT, whose row locks are released. The message says why."""
+    """The nodes refused a COMMIT when they applied it, and its row locks are released. The message says why."""
 
 
 class Ended(OperationalError):
@@ -363,7 +373,7 @@ class _Session(Protocol):
 
     @property
     def meets_locks(self) -> bool:
-        """Whether other transactions may have row locks. The statements then get access sets."""
+        """Whether other transactions may have row locks. If so, this session's statements get access sets."""
 
     def repeat(self, commands: Sequence[Command]) -> list[Result | StatementError]:
         """Run a transaction's earlier statements again, and return the result or error of each.
@@ -384,8 +394,8 @@ class _Session(Protocol):
     def yield_lock(self) -> Urgency:
         """Record that the transaction is yielding, so the coming rollback ends only this session.
 
-        Return what the host has asked for. A transaction that stays after all calls :meth:`allow`.
-        Raises LeaseLost or HostLost.
+        Return how urgently the host wants the yield. If the transaction then decides to keep the write lock, it must
+        call :meth:`allow`. Raises LeaseLost or HostLost.
         """
 
     @property
@@ -549,8 +559,9 @@ class Node(Protocol):
     def await_current(self, *, timeout: float, may_lag: bool = False) -> bool:
         """Wait until this node has every write that anybody can have seen. Raises like :meth:`read_barrier`.
 
-        A read that ``may_lag`` waits for the floors of its row locks instead, and needs only the newest leader.
-        Return whether the node lags.
+        Pass ``may_lag`` for a statement that takes row locks, and will wait for their floors anyway. The call then
+        returns at once if the read lease proves that no newer leader has committed anything, even if this node has
+        not applied all entries yet. Return True if the node may lag for that reason.
         """
 
     def limit_staleness(self, limit: float, *, timeout: float) -> None:
@@ -572,10 +583,11 @@ class Node(Protocol):
         """Wait until an entry after ``index`` is applied or the timeout expires. Return the newest applied index."""
 
     def lock_rows(self, call: LockCall, patience: float, *, timeout: float) -> LockAnswer:
-        """Send a request to the lock manager. Return a grant only when this node has applied its floor.
+        """Send a request to the lock manager. A grant is returned only once this node has applied up to its floor.
 
-        If the request has to wait, return the reason after ``patience`` seconds. It keeps its place if it is sent
-        again. Raises Unavailable or HostLost without an answer within ``timeout``.
+        If the request is still queued after ``patience`` seconds, return the lock manager's notice of why it waits.
+        The request keeps its place in the queue if the caller sends it again. Raises Unavailable or HostLost if no
+        answer comes within ``timeout`` seconds.
         """
 
     def commit_write_set(
@@ -591,9 +603,10 @@ class Node(Protocol):
         """Replicate a write set without the write lease. Raises like :meth:`submit`, and Conflict or Ended."""
 
     def kept_waiting(self, transaction: str, *, sent: bool) -> float:
-        """Return the seconds for which a transaction has kept other writers waiting. Raises OperationalError.
+        """Return the most seconds for which a transaction has kept other writers waiting without a break.
 
-        With ``sent``, the time for which they waited while this thread's latest request was applied is added.
+        With ``sent``, add the seconds for which writers waited while this thread's latest request was applied. Raises
+        OperationalError.
         """
 
     def log_time(self, *, writes: bool = False) -> int:
@@ -629,8 +642,9 @@ class BackendSession(_Session, Protocol):
     def seal(self) -> None:
         """End the transaction's statements and free SQLite's writer, but keep the write lease until it ends.
 
-        A parted or fenced transaction calls this, and the next one waits for its outcome. Raises like :meth:`commit`
-        if a deferred foreign key is violated, or if the lease is lost.
+        A transaction calls this if its COMMIT is sent in several parts, or requires cluster-wide locks (fences). The
+        next transaction then waits for the outcome of that COMMIT. Raises like :meth:`commit` if a deferred foreign
+        key is violated, or if the lease is lost.
         """
 
     def commit(self, request: Request, *, timeout: float) -> Outcome:
@@ -687,7 +701,10 @@ class Backend(Protocol):
     ) -> BackendSession: ...
 
     def renew_row_locks(self, owners: Sequence[Owner], term: int, *, timeout: float) -> Renewed:
-        """Renew some owners' locks. Return after the timeout, or when locks are lost or ``term`` has ended."""
+        """Renew the row locks of ``owners``. Return after the timeout, or when locks are lost or ``term`` has ended.
+
+        The result has the leader's term, and names the owners that have lost their locks.
+        """
 
     def lock_rows(self, call: LockCall, patience: float, *, timeout: float) -> Sequence[Any]: ...
 
@@ -721,7 +738,8 @@ class Backend(Protocol):
     def leasing_barrier(self, *, timeout: float) -> tuple[int, float]:
         """Wait as :meth:`Node.await_current` does, and ask for a read lease.
 
-        Return the key of the page that shows the lease (0 without a page), and the host's time when the call began.
+        The host publishes its read lease in a page of shared memory. Return that page's key (0 without a page), and
+        the host's ``boottime()`` when the call began.
         """
 
     def staleness(self, limit: float, *, timeout: float) -> float:

@@ -49,9 +49,11 @@ RETRY_SECONDS = 0.05
 CONNECT_TIMEOUT_SECONDS = 0.2
 JOIN_TIMEOUT_SECONDS = 5.0
 MIN_WAIT_SECONDS = 0.05
+"""The fewest seconds that a call waits even past its deadline, so that an answer that is ready still arrives."""
 FIRST_PAUSE_SECONDS = 0.5
+"""The seconds before a failed node is reopened, unless it was reopened within the last MAX_PAUSE_SECONDS."""
 MAX_PAUSE_SECONDS = 30.0
-"""The longest wait before a node is reopened after a failure.
+"""The most seconds of waiting before a node is reopened after a failure.
 
 The wait doubles each time the log soon fails again, because the free space may be too small for a large entry.
 """
@@ -420,7 +422,7 @@ def left(deadline: float) -> float:
 
 
 def _wait_for_other_processes(backend: Backend | None) -> None:
-    """If this exiting process is the host, let the others' transactions reach a state that outlives it."""
+    """If this exiting process is the host, let other processes' transactions report their locks, finish or yield."""
     if isinstance(backend, HostedNode):
         backend.await_lock_reports()
         backend.end_write_locks()
@@ -452,7 +454,7 @@ class Reopener:
     log has rolled back its last write while the node's memory still holds that write. So the node is closed and
     reopened, and recovers from its files as after a restart.
 
-    Any thread may call :meth:`schedule`. The thread that the call starts owns the pause.
+    Any thread may call :meth:`schedule`. Only the thread that the call starts uses ``_pause``.
     """
 
     def __init__(self, config: NodeConfig, *, reopen: Callable[[], object], closed: Callable[[], bool]) -> None:

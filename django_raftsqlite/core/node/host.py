@@ -89,7 +89,7 @@ logger = logging.getLogger("django_raftsqlite.node")
 APPLY_INTERVAL_SECONDS = 0.025
 """The seconds for which committed entries accumulate while no caller waits, so that they are applied as one batch."""
 SETTLE_SECONDS = 3.0
-"""How long ticks stay frequent after a change of role, leader or connections.
+"""The seconds for which ticks stay frequent after a change of role, leader or connections.
 
 During this time the members exchange reports and agree on a protocol version.
 """
@@ -99,7 +99,9 @@ KEEP_UNUSED_LEASE_SECONDS = 0.4
 Otherwise a crash of that follower would block all writers until the lease expires.
 """
 EXPIRE_INTERVAL_SECONDS = 60.0
+"""The seconds between two of the leader's checks for idle origins, and for the parts of abandoned writes."""
 ORIGINS_KEPT = 64
+"""The leader proposes to expire idle origins only if more than this many origins are registered."""
 STOP_TIMEOUT_SECONDS = 5.0
 OBSERVER_TIMEOUT_SECONDS = 2.0
 
@@ -167,8 +169,12 @@ class HostedNode(Calls):
         self.reopens = False
         self._closing = self._closed = self._lingers = self._idle = False
         self.view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
+        # The members as they were last written to the members file. Only committed members are written.
         self._noted: Members | None = None
+        # The times at which the applier was last woken for committed entries, and at which on_events last found a
+        # waiter.
         self._woken = self._waited = -inf
+        # The times of the last check for idle origins, and of the last change of the Raft state.
         self._expired = self._placed = monotonic()
         self._swept = -1  # the database's version when origins were last expired
         self._timer: asyncio.TimerHandle | None = None
@@ -478,7 +484,7 @@ class HostedNode(Calls):
         return report
 
     def _row_waits(self) -> list[Wait]:
-        """Return who waits for which rows, by the leader's latest account."""
+        """Return the waits for row locks: from the lock manager on the leader, and else from the leader's report."""
         if self.view.role == "leader":
             return list(islice(self._leader.row_locks.manager.waits(), MAX_LOCKS))
         return self._member_reports.recent().get(self.view.leader or "", {}).get("row_waits", [])
@@ -633,7 +639,8 @@ class HostedNode(Calls):
         if now - self._expired > EXPIRE_INTERVAL_SECONDS:
             self._expired = now
             state = self._applier.state
-            # Origins expire by commits, so an idle cluster would propose this for ever.
+            # An origin expires only as the cluster commits writes. Without the check of the version, an idle cluster
+            # would propose the expiry again and again.
             if state.counts["origins"] > ORIGINS_KEPT and state.base.version != self._swept:
                 self._swept = state.base.version
                 self._leader.expire_origins()
@@ -690,7 +697,9 @@ class HostedNode(Calls):
         if self.alone():
             reason += f". Stop the node, and put a backup in its place, or keep it. Then delete {self.config.folder}"
             reason += "/suspect.json"
-        self._file_health.mark.set(reason, digest=digest.hex())  # even if alone: a restart is no consent
+        # Write the marker even on a sole member, where distrust() writes none. Otherwise a mere restart would accept
+        # the rebuilt file.
+        self._file_health.mark.set(reason, digest=digest.hex())
         self.distrust(reason)
 
     def on_aborted(self, abort: Abort) -> None:

@@ -55,7 +55,7 @@ class PageWriter:
     """
 
     def __init__(self, folder: Path, mode: int, applied: Applied) -> None:
-        """End the lease of the previous host. That must happen before this host acknowledges anything."""
+        """End the previous host's read lease. That must happen before this host acknowledges any log entry."""
         self._folder = folder
         self._mode = mode
         self._applied = applied

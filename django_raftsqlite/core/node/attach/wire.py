@@ -267,7 +267,10 @@ def _ready(sockets: list[socket.socket], timeout: float | None, *, writing: bool
 
 
 def _wait(sock: socket.socket, deadline: float, *, writing: bool = False) -> None:
-    """Wait until a socket is ready. The socket's own timeout could not be told from the caller's time limit."""
+    """Wait until a socket is ready, or raise InternalTimeoutError at the deadline.
+
+    The socket's own timeout is not used. It raises a plain TimeoutError, which looks like the caller's time limit.
+    """
     if sock.fileno() >= 0 and not _ready([sock], max(deadline - monotonic(), 0.001), writing=writing):
         raise InternalTimeoutError("timed out")
 

@@ -27,8 +27,12 @@ VOTE_TIMEOUT_SECONDS = 2.0
 class Digests:
     """A cache of the database's digest (a running hash of all changes) after each recent log entry.
 
-    The apply thread adds digests; any thread may read them, and set the index ``kept_from`` which all are kept.
-    ``expected`` maps an index to the digest that it had before, and to a function to call if it now gets another.
+    The apply thread adds digests, and any thread may read them.
+
+    - ``kept_from`` is a log index from which no digest is dropped, even if there are more than KEPT. Any thread may
+      set it.
+    - ``expected`` maps a log index to the digest that an earlier run had there, and to a function. :meth:`add` calls
+      that function if the index now gets another digest.
     """
 
     def __init__(self) -> None:

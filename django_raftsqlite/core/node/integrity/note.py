@@ -38,13 +38,17 @@ class FileNote:
     - ``changed`` describes how the file was changed, replaced or removed while no process hosted the node.
     - ``touched`` is set, to a description, if another program opened the file after the hosting process was killed.
       There is no way to tell whether that program wrote to the file.
-    - ``known`` is the newest state that the main file was known to have. It is ``lost`` if the log rebuilds the file.
-    - ``disputed`` means that another member's state differed at the last stop, so the log may rightly give another.
+    - ``known`` is the identity of the newest state that the main file was known to have.
+    - ``lost`` is set to ``known`` if the file is gone and is rebuilt from the log. The rebuilt file must reach the
+      same digest at that log index.
+    - ``disputed`` means that another member's digest differed from this node's at the last stop. ``known`` may then
+      be wrong, so a rebuilt file is not compared with it.
     - ``new`` means that the node began with an empty file, and has not caught up with the cluster since.
 
     A killed process leaves a -wal file, which SQLite applies to any database file of the matching name. So the note
     also records the identity of the main file without the WAL. If the main file is older than that at the next start,
-    it was swapped for another file, such as a backup. The same holds if it still lacks the pages that were expected.
+    it was swapped for another file, such as a backup. The file also counts as swapped if its pages still lack the
+    checksums that :meth:`expect` has recorded.
 
     One thread uses the note, except that the apply thread calls :meth:`written_back` and :meth:`expect`.
     """
@@ -176,7 +180,10 @@ class FileNote:
         self._put(durable=False)
 
     def expect(self, expected: Expected | None) -> bool:
-        """Record the pages that the main file lacks, if any. Return False if the folder is gone. Raises OSError."""
+        """Record the checksums that some pages of the main file should have but do not, or None if all pages match.
+
+        Return False if the node's folder has been removed or replaced. Raises OSError.
+        """
         if expected != self._expected:
             self._expected = expected
             self._put(durable=self._config.durable)

@@ -25,6 +25,7 @@ logger = logging.getLogger("django_raftsqlite.node")
 
 NAME = "suspect.json"
 CHECK_SECONDS = 0.005
+"""The seconds for which a process trusts its last look at the marker, and so may miss a change of it."""
 
 RESYNCS = 3
 """The most times within RESYNCS_WITHIN_SECONDS that a suspect node replaces its database with a healthy copy.
@@ -209,7 +210,8 @@ class FileHealth:
         """Mark the database file as suspect, because it may not contain what the log's entries produced. Any thread.
 
         ``index`` is the log entry at which the difference was found. ``applied`` is the last index that this process
-        has applied, or 0 if unknown. A replacement copy must be at least that new. ``digest`` is that state's.
+        has applied, or 0 if unknown. A replacement copy must be at least that new. ``digest`` is the database's
+        digest at that index.
         """
         config = self._config
         if self._host.alone():

@@ -69,9 +69,9 @@ CLOSE_TIMEOUT_SECONDS = 2.0
 class Archiver(NodePart):
     """The part of a node that, while the node leads, uploads committed entries in files called segments.
 
-    A new leader lists the segments in the storage, rereads the newest one, and continues after that segment. So no
-    entry is left out. No entry is uploaded twice either, unless a deposed leader's last upload ends after the
-    listing; both segments then hold the same committed entries.
+    A new leader *inspects* the archive: it lists the segments in the storage, rereads the newest one, and continues
+    after that segment. So no entry is left out. No entry is uploaded twice either, unless a deposed leader's last
+    upload ends after the listing; both segments then hold the same committed entries.
 
     ``archived`` is the newest index known to be in the storage (on followers, as reported by the leader), or None
     while unknown. ``missing`` fetches entries that this node's log no longer has from other members. If no reachable
@@ -91,7 +91,8 @@ class Archiver(NodePart):
     With a ``key``, segments are encrypted, and keep the names of their plain form. A leader that lacks the key of the
     newest segment neither deletes that segment nor uploads another, unless encryption was turned off.
 
-    A segment that the storage keeps refusing stays, and its entries are uploaded again, as far as a log has them.
+    If the storage keeps refusing to read the newest segment, that segment is not deleted. Its entries are uploaded
+    again, as far as a member's log still has them.
 
     Loop thread. All calls to the storage run on a worker thread.
     """
@@ -129,13 +130,17 @@ class Archiver(NodePart):
         self._sending: Sequence[LogEntry] = ()
         self._digests: dict[int, bytes] = {}  # the digests after _sending's entries, which affect the segment's name
         self._sure = False
+        # The value of ``archived`` at which fetching the next entries from other members has failed. They are
+        # skipped.
         self._given_up: int | None = None
         self._parted: tuple[bytes, int] | None = None  # an archive with foreign entries, and the last common index
-        self._doubted: tuple[bytes, int] | None = None  # the same, while they were seen only once
+        # Like _parted, but the foreign entries were seen only once, and a second inspection must confirm them.
+        self._doubted: tuple[bytes, int] | None = None
         self._known: set[SegmentName] = set()  # segments that were recently compared or written; worker thread only
         self._stored: SegmentName | None = None  # the newest segment that was seen in the storage; worker thread only
         self._inspections = 0
         self._require_mounted = require_mounted
+        # The first index of this node's log, as of the last tick.
         self._first = 0
         self._written: str | None = None  # the path of the newest segment, while this node leads
         self._check = StorageCheck(self._worker, self._touch)
@@ -185,11 +190,12 @@ class Archiver(NodePart):
         }
 
     def _open_gap(self, archive: Archive | None) -> int | None:
-        """Return the index before which the archive may lack writes, unless a backup has followed."""
+        """Return the log index before which the archive may lack writes, or None if a backup has reached it."""
         backed_up = self._backed_up()
         gap = self.gap
         if gap is None and backed_up and archive is not None:
-            # No earlier backup leads into a new archive, or past another program's edit.
+            # A restore cannot go on from an older backup into an archive that began later, nor past an edit by
+            # another program. The exception is an archive that continues one that the cluster has left.
             gap = max([0 if archive.left else archive.begun, *self._driver.edits])
         return gap if gap is not None and backed_up < gap else None
 
@@ -199,7 +205,7 @@ class Archiver(NodePart):
         return {each: report for each, report in reports.items() if isinstance(report, dict)}
 
     def _of_members(self, key: str, own: object) -> dict[str, Any]:
-        """Return a list or a text from the :meth:`report` of each member that has an archive."""
+        """Map each member with an archive to ``key``'s value in its :meth:`report`. ``own`` is this node's value."""
         told = {each: report.get(key, []) for each, report in self._others().items()}
         return {**told, self._driver.config.address: own}
 
@@ -266,7 +272,7 @@ class Archiver(NodePart):
         self._take_next_step(view, now)
 
     def _take_next_step(self, view: RaftView, now: float) -> None:
-        """Begin an archive, leave it, inspect it, or ship entries to it, as a leader that is not busy."""
+        """Start the leader's next step: begin an archive, leave it, inspect it, or upload entries to it."""
         archive = self._applier.archive
         if archive is None:
             self._due = now + self._config.interval
@@ -370,7 +376,9 @@ class Archiver(NodePart):
                 continue
             except BadSegment as error:
                 logger.warning("the archive's segment %s cannot be used: %s", name, error)
-                if name.first > self._first:  # the storage may only have given a wrong answer
+                # The storage may only have given a wrong answer, so delete the segment only if this node's log can
+                # replace it.
+                if name.first > self._first:
                     self._opened().delete(name.path(archive.name))
                 continue
             except UnusableKey as error:
@@ -405,9 +413,10 @@ class Archiver(NodePart):
         return parted
 
     def _differing(self, archive: Archive, name: SegmentName, committed: int, *, has_parted: bool) -> list[int]:
-        """Return the indexes at which a segment is not this node's log. Raises BadSegment. Worker thread.
+        """Return the indexes at which a segment differs from this node's log. Raises BadSegment. Worker thread.
 
-        A segment that cannot be read counts as another database's if its name shows that, or if a later one is.
+        A segment that cannot be read counts as another database's if its name reaches beyond the index ``committed``,
+        or if a newer segment has already differed (``has_parted``).
         """
         try:
             theirs = self._reader.entries(archive.name, name)
@@ -573,7 +582,10 @@ class Archiver(NodePart):
         return name
 
     def _has_lost_newest(self, archive: Archive, name: SegmentName, there: set[SegmentName]) -> bool:
-        """Return whether the segment before ``name`` has gone. ``there`` has the newest in the folder of ``name``."""
+        """Return whether the last segment that was seen in the storage has gone.
+
+        ``name`` is the segment that is about to be uploaded, and ``there`` lists the newest segments in its folder.
+        """
         stored = self._stored
         if stored is None or stored.folder == name.folder:
             return stored is not None and stored not in there
@@ -607,7 +619,11 @@ class Archiver(NodePart):
 
 
 def _last_gap(names: Iterable[SegmentName], needed: int) -> int | None:
-    """Return from which index the segments, newest first, have no gap, unless they reach back to ``needed``."""
+    """Return the index at which the archive resumes after its last gap, or None if it has no gap from ``needed`` on.
+
+    ``names`` begin with the newest. For the segments 31-40, 21-30 and 1-10, the result is 21 if ``needed`` is 5, and
+    None if ``needed`` is 25.
+    """
     first = inf
     for name in names:
         if first <= needed or name.last + 1 < first < inf:

@@ -1,4 +1,4 @@
-"""The rule that a site which has encrypted stores nothing in the clear. docs/design/storage.md has the design."""
+"""Keeps a site that has once encrypted its backups from storing plain ones. See docs/design/storage.md."""
 
 from __future__ import annotations
 
@@ -27,7 +27,10 @@ def note_encryption(folder: Path) -> None:
 
 
 def marks_of(names: Iterable[str], archive: bytes) -> dict[int, str]:
-    """Map each log index at which an archive changes its key to the new public key, which no segment names."""
+    """Map each log index at which an archive changes its key to the new public key.
+
+    A segment does not name its key. So each change is recorded in the name of a small file in the storage, a *mark*.
+    """
     return {int(mark[2]): mark[3] for mark in map(_MARK.fullmatch, names) if mark and mark[1] == archive.hex()}
 
 

@@ -12,7 +12,7 @@ from .archive_segments import LogEntry, SegmentName, decode_segment
 logger = logging.getLogger("django_raftsqlite.node")
 
 MOST_UNREADABLE = 16
-"""After so many segments in a row that cannot be read, the storage counts as down."""
+"""If more than this many segments in a row cannot be read, the storage counts as down."""
 
 
 class UnreadableSegment(Exception):

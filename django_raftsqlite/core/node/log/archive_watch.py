@@ -24,9 +24,12 @@ RETRY_SECONDS = 2.0
 READ_INTERVAL_SECONDS = 5.0
 """The time for which the drills' outcomes are cached, and after which a read of the key's file counts as blocked."""
 SURVEY_INTERVAL_SECONDS = 3600.0
-"""The longest time between two surveys of the storage. A new key, backup or gap starts one at once."""
+"""The seconds up to which the pause between two surveys of the storage grows.
+
+A *survey* finds out what can be restored from the storage. A new key, backup or gap starts one at once.
+"""
 FAULT_INTERVAL_SECONDS = 300.0
-"""The same, while the storage has a fault."""
+"""Replaces SURVEY_INTERVAL_SECONDS while the last survey has found a fault."""
 
 
 class StorageCheck:
@@ -125,7 +128,11 @@ class StorageWatch:
         return self._found[0]
 
     def restorable(self, facts: ArchiveFacts, archived: int | None) -> list[tuple[int, int]]:
-        """Return the ranges of the last survey. One that reached the archive's end has grown with it."""
+        """Return the ranges of log indexes that can be restored, according to the last survey.
+
+        If the last range reached the archive's end at that time, it is extended to the present end, ``archived``.
+        Return no ranges if any of the ``facts`` but the last backup has changed since the survey.
+        """
         survey, facts_then, archived_then = self._found
         spans = survey.restorable
         if not spans or facts_then is None or facts != facts_then._replace(last_backup=facts.last_backup):
@@ -140,7 +147,11 @@ class StorageWatch:
         archived: int | None,
         others: Callable[[], Mapping[str, Mapping[str, Any]]],
     ) -> None:
-        """Start a look, if one is due. ``others()`` has the members' reports. The archiver names a failed storage."""
+        """Have the worker read the key's file about once a second, and survey the storage if that is due.
+
+        ``others()`` returns the other members' reports. An error of the survey is ignored here, since the archiver
+        reports a failing storage.
+        """
         if monotonic() >= self._due:
             told = any(report.get("encrypts") for report in others().values())
             self._due = inf
@@ -166,7 +177,10 @@ class StorageWatch:
         self._survey_due = began + CHECK_INTERVAL_SECONDS
         survey = self._survey(facts.last_backup, facts.edits)
         self._found = survey, facts, archived
-        # A pruning follows a backup, and a warning should end soon after its cause. But a large storage takes long.
+        # Survey again soon after a change, since old files are pruned after a backup, and a warning should end soon
+        # after its cause. So the pause begins at about 3 s, and grows fourfold up to ``longest``. It stays short
+        # while a key is missing. It is always more than 20 times the survey's duration, which is long for a large
+        # storage.
         longest = FAULT_INTERVAL_SECONDS if survey.faults else SURVEY_INTERVAL_SECONDS
         self._pause = max(3 + 20 * (monotonic() - began), 0 if survey.unopened else min(4 * self._pause, longest))
         self._survey_due = began + self._pause

@@ -127,7 +127,8 @@ class Compaction:
         count = view.last_index - view.first_index
         size = self.log.log_bytes
         if self.log.must_truncate and view.commit_index > view.first_index:
-            # No hold can delay this, so it stops at the unlogged change: the archive may still need what follows.
+            # This truncation ignores all holds. So it stops at the index of the last change that bypassed the log,
+            # since the archive may still need the entries after that.
             changed = min(view.commit_index, max(self.log.edits, default=1) - 1)
             self._busy = True
             self.worker.run(self.applier.sync, lambda result: self._synced(changed, result))

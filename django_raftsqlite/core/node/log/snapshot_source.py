@@ -120,6 +120,7 @@ class SnapshotSource:
         self._retry = RETRY_SECONDS
         self._receivers: dict[str, SnapshotReceiver] = {}  # the members that need a copy
         self._wanted: deque[tuple[str, int, int]] = deque()
+        # The bytes that the rate limit allows to be sent now (a token bucket), as of the time _refilled.
         self._tokens = 0.0
         self._refilled = monotonic()
         self.problem: str | None = None
@@ -251,7 +252,8 @@ class SnapshotSource:
             self._begin(least, due, reports)
         elif now - self._advanced >= OFFER_INTERVAL_SECONDS:
             self._advanced = now
-            self.leader.expire_parts()  # any entry would do
+            # Propose an entry only to advance the file's index. Any kind of entry would do.
+            self.leader.expire_parts()
 
     def _begin(self, least: int, due: Iterable[str], reports: Mapping[str, MemberReport]) -> None:
         """Start making a copy for the members ``due``, which need a snapshot at the log index ``least`` or later.

@@ -35,6 +35,7 @@ QUEUEING_SECONDS = 0.1
 After a longer delay, the receiver halves the amount of data that is requested at a time.
 """
 STALL_SECONDS = 2.0
+"""The seconds without a piece after which the missing pieces are requested again, and another offer may be taken."""
 SOURCE_TIMEOUT_SECONDS = 10.0
 """The time without a received piece after which a snapshot transfer is abandoned, to allow for another offer.
 
@@ -70,8 +71,11 @@ class Transfer:
     requested: int = 0
     synced: int = 0
     window: int = FIRST_WINDOW_BYTES
+    # The fewest seconds that a piece of this transfer has taken, from its request to its arrival.
     quickest: float = float("inf")
+    # The offset of each requested piece that has not arrived, and the time of its request.
     requests: deque[tuple[int, float]] = field(default_factory=deque)
+    # Whether the source was connected at the last tick. After a reconnect, the missing pieces are requested again.
     linked: bool = True
 
 

@@ -35,11 +35,17 @@ ENTRY_BYTES = 1024 * 1024
 
 @dataclass(eq=False, repr=False)
 class SuspectComparison:
-    """Compares the files of suspect members, and has this member's installed if a majority has the same content.
+    """Compares the suspect members' files, and trusts this member's content again if a majority has the same.
 
-    The members have stopped at different entries. So each brings a copy of its file to the same entry, from its own
-    log, and reports that index and the copy's hash (``result``). A copy counts only if it is intact, and passes the
-    last state that this member trusted. Loop thread, except for the work on the copy.
+    The members have stopped at different entries, so their files cannot be compared as they are. Each member
+    therefore:
+
+    1. Copies its file, and applies its own log to the copy, up to an index that is the same for all.
+    2. Reports that index and the hash of the copy's content (``result``).
+    3. Installs its copy like a snapshot, if a majority of the voters reports the same result.
+
+    A copy counts only if it is intact, and if at some point it has had the digest of this member's last trusted
+    state. Loop thread, except for the work on the copy.
     """
 
     config: NodeConfig
@@ -83,7 +89,9 @@ class SuspectComparison:
         logger.warning("node %s: all members are suspect, and a majority has its content", self.config.address)
         driver = self.driver
         self._next = inf
-        driver.note_unlogged(index)  # the same edit may have been made everywhere
+        # The majority may agree only because the same edit was made on each member. So the content may not be what
+        # the log would produce.
+        driver.note_unlogged(index)
         members = driver.members_at(index) + driver.terms_at(index)
         self.installer.install(self._copy, index, driver.entries(index, index, 0)[0][1], members, self._done)
 

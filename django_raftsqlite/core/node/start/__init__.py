@@ -3,9 +3,9 @@
 - ``lock`` decides which process hosts the node.
 - ``greenlets`` detects gevent and eventlet, which prevent a process from hosting a node.
 - ``ownership`` explains permission errors on the node's files.
-- ``table`` decides whether and how a node starts, and when it yields to another cluster.
+- ``table`` decides whether and how a node starts, and when it stops serving because another cluster claims it.
 - ``situation`` finds the states that the table decides on, and ``refusals`` has its messages.
-- ``gate`` looks the situation up, for ``startup`` and for the Raft driver.
+- ``gate`` looks a node's situation up in the table, for ``startup`` and for the Raft driver.
 - ``startup`` opens the database file as the table says, and builds the Raft configuration.
 - ``adoption`` lets a single-node cluster continue with a database file that was edited or replaced.
 - ``members_file`` stores the list of members in a file beside the log.

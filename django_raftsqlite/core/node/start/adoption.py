@@ -54,7 +54,9 @@ def set_wal_aside(config: NodeConfig, aside: Path) -> None:
         files.make_folder(aside, config.mode)
         shutil.move(wal, aside)
     Path(f"{config.name}-shm").unlink(missing_ok=True)
-    with suppress(NoSpace, OSError), config.name.open("rb") as file:  # open readers tie the former -shm to the inode
+    # Replace the file by a copy, which has a new inode. Readers that are still open tie the former -shm file to the
+    # old inode.
+    with suppress(NoSpace, OSError), config.name.open("rb") as file:
         duplicate(file.fileno(), config.name, config.mode, lambda: None).replace(config.name.resolve())
     # Readers of the former file now open the new file, which must not be paired with the former -wal.
     if (marker := SuspectMarker(config.folder)).reason is None:

@@ -38,9 +38,12 @@ Attached processes learn of the jump by reading the file.
 """
 ASK_INTERVAL_SECONDS = 0.02
 SETTING_MS = 900_000
-"""How long after a start the wall clock may still be set. A machine without a battery boots in the past."""
+"""The milliseconds after a start in which the wall clock may still be corrected.
+
+A machine without a battery for its clock boots with a time in the past.
+"""
 STEP_MS = 1000
-"""The least jump of the wall clock that shows that it has been set."""
+"""The milliseconds by which the wall clock must jump ahead to count as corrected."""
 
 
 def wall_clock() -> int:
@@ -49,9 +52,14 @@ def wall_clock() -> int:
 
 
 class Downtime(NamedTuple):
-    """A time without power that is not measured for good: it began at this log ``time`` and ``wall`` clock.
+    """A time without power whose length is still uncertain, because the wall clock may be wrong after the boot.
 
-    From the uptime ``until`` on, a wall clock that is past the beginning counts as right.
+    ``time`` and ``wall`` are the log time and the wall clock in the last reading before the power went. From the
+    uptime ``until`` on, a wall clock that is past ``wall`` counts as right. All three are in milliseconds.
+
+    1. The machine is off from 12:00 to 13:00, and boots with a wall clock of 12:00. So the log time lacks an hour.
+    2. A minute later, the wall clock is corrected to 13:01. The log time is then advanced to ``time`` plus 61
+       minutes.
     """
 
     time: int
@@ -63,8 +71,9 @@ class Reading(NamedTuple):
     """The content of the clock file: the log ``time`` at an ``uptime`` of one ``boot``, and at a ``wall`` clock.
 
     ``ceiling`` is a log time that the host has not passed, since the host raises it in advance. After a reboot, the
-    next host continues from the ceiling at least, so that the log time never goes back. ``downtime`` is left for the
-    next host within this boot to measure.
+    next host continues from the ceiling at least, so that the log time never goes back. ``downtime`` is a time
+    without power whose length is still uncertain. The next host within this boot goes on watching the wall clock for
+    it.
     """
 
     time: int
@@ -184,7 +193,7 @@ class ClockFile(NodePart):
         return 0 if self._before is None else self._before.estimated()
 
     def _count_downtime_late(self) -> None:
-        """Add the time without power once the wall clock is set. No later jump counts."""
+        """Add the time without power to the log time, when the wall clock is first corrected. Ignore later jumps."""
         downtime = self._downtime
         if downtime is None or (passed := wall_clock() - downtime.wall) < 0:
             return

@@ -1,4 +1,4 @@
-"""Looks a node's situation up in :mod:`.table`: before its file is opened, as its log is opened, and when dialled."""
+"""The lookups in :mod:`.table`: before a node opens its file, when it opens its log, and when a peer dials it."""
 
 from __future__ import annotations
 
@@ -30,9 +30,11 @@ def course_for(config: NodeConfig, log: RaftLog | None, file: File, detail: str 
 
 
 def check_before_folder(config: NodeConfig) -> None:
-    """Decide on a deployed machine without data, before a new folder hides that. Raises OperationalError.
+    """Raise OperationalError if a deployed machine has lost its data, and may not start without it.
 
-    A follower may have been added since the first deploy, so the cluster that it follows decides.
+    Call this before the node's folder is created, since the missing folder is the sign of the loss. A cluster that
+    follows another, such as the cache's, may have been added since the first deploy, and so may rightly have no
+    folder. The files of the followed cluster are checked instead.
     """
     first = config.discovery.config if isinstance(config.discovery, Follows) else config
     if is_unmounted(first):
@@ -40,8 +42,9 @@ def check_before_folder(config: NodeConfig) -> None:
 
 
 class TableGate:
-    """The driver's :class:`~django_raftsqlite.core.raft.driver.Gate`. The database file has been dealt with by
-    then.
+    """The Raft driver's :class:`~django_raftsqlite.core.raft.driver.Gate`, which decides by the table.
+
+    The database file has already been checked when the driver asks, so the file always counts as ``File.KEPT``.
     """
 
     def __init__(self, config: NodeConfig, note: FileNote) -> None:

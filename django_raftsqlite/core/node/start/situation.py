@@ -24,7 +24,7 @@ class Follows(Discovery, Protocol):
 
     @property
     def peers(self) -> tuple[str, ...]:
-        """The follower's addresses on the machines in that node's ``peers``."""
+        """This cluster's addresses on the machines that the followed cluster's ``peers`` lists."""
 
 
 def log_state(config: NodeConfig, log: RaftLog | None) -> Log:

@@ -72,7 +72,10 @@ def open_machine(
 
 
 def _first_course(config: NodeConfig, note: FileNote) -> Course:
-    """Decide on the file before it is opened. If it is as the node left it, the driver's gate decides."""
+    """Return how the node starts, as far as that can be decided before the database file is opened.
+
+    If the file is as the node left it, return RUN. :class:`~.gate.TableGate` then decides when the log is opened.
+    """
     is_missing = not config.name.exists() or not config.name.stat().st_size
     if not is_missing and note.changed is None and note.touched is None:
         return Course.RUN
@@ -108,11 +111,15 @@ def _refuse_downgrade(config: NodeConfig, machine: StateMachine) -> None:
 
 
 def _course_for_content(config: NodeConfig, machine: StateMachine, *, is_suspect: bool) -> Course | None:
-    """Decide on an open file whose content did not come from this node's log. Return None for any other."""
+    """Return how the node starts with an open file that came without its log, or None for any other file.
+
+    Raises OperationalError if the table refuses the file, as it may for one with tables that no node has written.
+    """
     if machine.applied_index == 0:
         if machine.holds_tables() and not is_suspect:
             with stored_log(config) as log:
-                course_for(config, log, File.PLAIN)  # which runs as decided before, or is refused
+                # Called only for its refusal. If it raises nothing, the earlier decision stands.
+                course_for(config, log, File.PLAIN)
         return None
     if config.closed and is_suspect:
         return None
@@ -198,7 +205,8 @@ def _open(config: NodeConfig) -> tuple[StateMachine, str | None]:
                 f"member: the cluster uses SQLite {build}"
             ) from error
         with stored_log(config) as log:
-            course_for(config, log, File.DAMAGED, str(error))  # which is set aside, or refused
+            # Raises OperationalError unless the table allows the damaged file to be set aside.
+            course_for(config, log, File.DAMAGED, str(error))
         aside = _set_aside(config.name)
         return make(), f"SQLite could not use its database file, which has been moved to {aside}: {error}"
 
@@ -255,6 +263,7 @@ def raft_config(config: NodeConfig, protocol: int, *, unlogged: int) -> RaftConf
         second_secret=config.second_secret,
         # No peer can connect to a closed node, and an adopted database does not indicate a lost disk.
         founding_delay=0.0 if config.closed or unlogged else config.founding_delay,
-        # Even below the oldest that we speak: an old member then gets as far as the refusal that names the way.
+        # The range begins at the cluster's protocol, even if that is older than any under which this release writes.
+        # The node can then still connect to old members, and its writes fail with an error that says how to upgrade.
         protocols=(protocol, config.protocols[1]),
     )

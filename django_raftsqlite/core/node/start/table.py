@@ -29,11 +29,11 @@ class Log(Enum):
     MEMBER = auto()
     """The node is one of several founders or members, or is joining."""
     STOPPED = auto()
-    """The node was removed, or has yielded to another cluster."""
+    """The node was removed, or has stopped serving because another cluster claims it."""
     OTHER_ADDRESS = auto()
     """The log belongs to a member with another address."""
     OTHER_FOUNDERS = auto()
-    """The log awaits the first election of other founders than the settings name."""
+    """The cluster has not had its first election, and the log lists other founders than the settings do."""
 
 
 class File(Enum):
@@ -92,7 +92,7 @@ class Caller(Enum):
 
 
 class Course(Enum):
-    """What a node does that may start."""
+    """How a node goes on if it may start."""
 
     RUN = auto()
     """Take part as the log says. With an empty log, found or join a cluster as the settings say."""

@@ -5,5 +5,5 @@
 - ``catching_up`` tracks the members that lag behind, and estimates their remaining time.
 - ``clocks`` has the offsets of the members' wall clocks, the log time, and the clock for deadlines.
 - ``tracing`` creates OpenTelemetry spans.
-- ``releases.py``: the release of the project that each member has.
+- ``releases`` reads and compares the releases of the project that the members have installed.
 """

@@ -17,7 +17,7 @@ from ..messages.members import Timestamps
 LATEST_SHARE = 0.2
 """The weight of the latest measurement in the moving averages of offsets."""
 EXPIRY_SECONDS = 10.0
-"""The age at which a peer's last timestamp is too old to echo back, which the peer needs to time a round trip."""
+"""The age, in seconds, from which a peer's last timestamp is no longer echoed for the peer to time a round trip."""
 
 
 class Clocks:
@@ -81,7 +81,8 @@ class LogTime:
     returns, and runs at the rate of this machine's monotonic clock. The wall clock is not used, because a leader
     whose clock is an hour ahead would make every origin seem idle for an hour. Any thread may use this object.
 
-    ``known`` is false while the clock may lack the time for which the machine was off. Nothing is judged by it then.
+    ``known`` is false while the clock may lack the time for which the machine was off. The clock must not decide what
+    has expired until then.
     """
 
     def __init__(self, applied: Callable[[], int]) -> None:
@@ -114,6 +115,7 @@ class DeadlineClock:
 
     def __init__(self, limit: float) -> None:
         self._limit = limit
+        # The seconds for which the clock has paused during the present run of busy ticks. At most _limit.
         self._spell = 0.0
         # The time of the last tick, the total pause until then, and the longest further pause. One tuple lets other
         # threads read the three values consistently.

@@ -36,7 +36,9 @@ _OF_ERROR = {CommitOutcomeUnknown: "unknown", LeaseTimeout: "locked", Unavailabl
 POINT_INTERVAL_SECONDS = 2.0
 """The time, in seconds, between two samples in the time series of the last minutes (:class:`Recent`)."""
 POINTS = 300
+"""The number of samples that the time series keeps, which cover about ten minutes."""
 WINDOW_SECONDS = 60
+"""The seconds over which :class:`Utilization` measures."""
 
 
 class Histogram:

@@ -8,7 +8,10 @@ from pathlib import Path
 from ..status_types import NodeStatus, ReleaseStatus
 
 RELEASE_FILE = "RAFT_RELEASE_FILE"
-"""The variable that names the file. In the database, a restore would bring an old release back."""
+"""The environment variable that names the file with this machine's release.
+
+The release is not stored in the database, because a restore would bring an old release back.
+"""
 
 
 def installed_release() -> ReleaseStatus | None:
