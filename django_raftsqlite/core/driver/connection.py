@@ -51,16 +51,18 @@ class Connection:
 
     Threads may share a connection (``lock`` is held while a statement runs), but then also share one transaction.
     ``unusable`` is the error that every use raises once the connection is closed or was inherited through a fork. A
-    connection that is closed or garbage collected releases the write lease. In a forked child, a connection touches
+    connection that is closed or garbage collected releases the write lock. In a forked child, a connection touches
     none of the parent's resources.
 
-    ``timeout`` (seconds) limits each wait for the cluster. ``reads`` returns the freshness required of each
-    autocommit read and of each transaction's snapshot. ``reads`` is also called before a read in a transaction that
-    has written, although such a read always sees the newest state. ``transaction_mode`` is the mode of transactions
-    that begin implicitly (see ``isolation_level``). ``committed`` is called after each write that was, or may have
-    been, committed. The callback runs in the committing thread, under the lock, and must not raise. Statements that
-    take longer than ``slow_statement`` (seconds) are logged. A connection whose owner has a deadline and retries
-    conflicts is not ``patient``: it waits for a row lock only up to ``timeout``.
+    - ``timeout`` (seconds) limits each wait for the cluster.
+    - ``reads()`` returns the freshness required of each autocommit read and of each transaction's snapshot. It is
+      also called before a read in a transaction that has written, although such a read always sees the newest state.
+    - ``transaction_mode`` is the mode of transactions that begin implicitly (see ``isolation_level``).
+    - ``committed()`` is called after each write that was, or may have been, committed. The callback runs in the
+      committing thread, under the lock, and must not raise.
+    - ``slow_statement`` is the seconds above which a statement is logged.
+    - ``patient`` is false if the caller has its own deadline and retries conflicts. The connection then waits for a
+      row lock only up to ``timeout``.
     """
 
     def __init__(
@@ -245,7 +247,10 @@ class Connection:
         return None if session is None else session.claim
 
     def await_readable(self) -> None:
-        """Wait until a SELECT can run at the present read level, and raise what it would. No transaction notices."""
+        """Wait until a SELECT can run at the present read level, or raise the error that the SELECT would raise.
+
+        An open transaction is not affected.
+        """
         with self.lock:
             self.check()
             self._executor.await_readable()

@@ -43,7 +43,10 @@ class Cursor:
 
     @property
     def lastrowid(self) -> int | None:
-        """The rowid of the last row that :meth:`execute` inserted. Raises NotSupportedError if it may change."""
+        """The rowid of the last row that :meth:`execute` inserted.
+
+        Raises NotSupportedError if the rowid is provisional, so that the row may get another one at COMMIT.
+        """
         if self._inserted is None:
             return None
         if self._inserted.is_provisional:

@@ -28,7 +28,12 @@ class CannotPin(Exception):
 
 @dataclass(slots=True)
 class _NewRows:
-    """One INSERT that was given ids. ``seen`` means that the application has received one of them."""
+    """One INSERT that was given ids.
+
+    - ``seen`` means that a statement's result has shown one of the ids to the application.
+    - ``reserved`` means that the ids are reserved, and that the INSERT's SQL now names them.
+    - ``needs_no_pin`` means that the application's own SQL already names the ids.
+    """
 
     step: Step
     seen: bool
@@ -42,7 +47,10 @@ class _NewRows:
 
 @dataclass(slots=True)
 class Pins:
-    """The INSERTs whose ids are about to be reserved, with SQL that names the ids. ``complete`` if that is all."""
+    """The INSERTs whose ids are about to be reserved, each with the SQL that names its ids.
+
+    ``complete`` is false if the application knows an id that can neither be reserved nor is protected by a row lock.
+    """
 
     inserts: list[tuple[_NewRows, str]] = field(default_factory=list)
     complete: bool = True
@@ -66,14 +74,18 @@ class NewRows:
     """The INSERTs of one transaction that were given ids, including those that a ROLLBACK TO has undone.
 
     An INSERT keeps its ids if it has returned them, or if a later result contains one of them. Any other INSERT gets
-    new ids at each revalidation, so those are in commit order.
+    new ids at each revalidation, so the ids that the application has not seen follow the order of the commits.
     """
 
     def __init__(self) -> None:
         self._all: list[_NewRows] = []
-        self._pending: list[_NewRows] = []  # those that a pause may still have to pin
-        self._unseen: dict[tuple[str, str], list[_NewRows]] = {}  # by table and column, in the order of the ids
-        self._mentioned: dict[str, int] = {}  # by table: the length of _all when a result last depended on its ids
+        # The INSERTs that may still have to be pinned when the transaction yields.
+        self._pending: list[_NewRows] = []
+        # The INSERTs that did not return their ids themselves, by table and id column. Each list is sorted by id.
+        self._unseen: dict[tuple[str, str], list[_NewRows]] = {}
+        # For each table, how many INSERTs _all had when a result last may have depended on the table's new ids. The
+        # application may have inferred the ids of those INSERTs.
+        self._mentioned: dict[str, int] = {}
 
     def wrote(self, step: Step, result: Result) -> None:
         """Record a write."""
@@ -88,7 +100,8 @@ class NewRows:
         self._pending.append(rows)
         if not rows.seen:
             unseen = self._unseen.setdefault(key, [])
-            unseen[_place(unseen, ids.first) :] = [rows]  # those with higher ids were undone
+            # An earlier INSERT whose ids are as high as the new ones has been undone, so it is dropped.
+            unseen[_place(unseen, ids.first) :] = [rows]
 
     def read(self, sql: str, result: Result) -> None:
         """Record that the application has got a statement's result."""
@@ -104,8 +117,9 @@ class NewRows:
     def pins(self, *, locked: bool = False) -> Pins:
         """Return the INSERTs whose ids must be reserved before other writers pass.
 
-        If the new rows are ``locked``, all ids stay as they are. Where they cannot be reserved, the table's counter
-        is left alone, so that the next INSERT of another writer gets a locked id and waits.
+        ``locked`` means that the transaction keeps row locks on its new rows. All INSERTs then keep their ids, even
+        those that the application has not seen. If one INSERT cannot be pinned, no ids of its table are reserved.
+        Another writer's next INSERT into that table then gets a locked id, and waits.
         """
         inserts = []
         unpinned = set()
@@ -288,4 +302,4 @@ def _split_lists(sql: str) -> tuple[list[Token], list[list[_Value]]]:
 
 
 _parse_recent = lru_cache(maxsize=2)(_parse)
-"""The same with a small cache. An import repeats a few texts, which may be too long to keep many of."""
+""":func:`_parse` with a small cache. A bulk import repeats a few texts, which may be too long to keep many of."""

@@ -59,16 +59,19 @@ class Transaction(ABC):
     """One transaction of one Connection, used under the Connection's lock.
 
     - ``state`` changes only along the class's ``transitions``. While the watcher's thread could yield the write lock,
-      that needs the mutex.
+      a change of ``state`` needs ``_mutex``.
     - ``reader`` holds a snapshot, which ``base`` identifies, until the first write. ``reads`` counts the SELECTs.
-    - ``schema_words`` are the words of its changes of the schema, and ``inserted`` is its last statement's new rowid.
-    - ``seen`` is the newest state on which it has run, if that may not be committed yet.
+    - ``schema_words`` has the names and keywords in the statements by which the transaction has changed the schema.
+    - ``inserted`` is the rowid that the transaction's last statement has inserted.
+    - ``seen`` is the newest state on which the transaction has run, if that state may not be committed yet.
     - ``deadline`` ends the waits of the current statement, and the executor restarts it for the next.
-    - The functions in ``at_end`` are called after the commit or rollback, and must not raise.
-    - Nor must those in ``at_commit``, which only a commit calls. ROLLBACK TO removes those since its savepoint.
+    - ``at_end`` has functions to call after the commit or rollback. They must not raise.
+    - ``at_commit`` has functions to call only after a commit. They must not raise either. ROLLBACK TO removes the
+      functions that were added since its savepoint.
+    - ``successor`` is the transaction that has taken this one's place, by :meth:`hand_over`.
 
     ``implicit`` means that a SAVEPOINT began the transaction, so the RELEASE of that savepoint commits. ``timeouts``
-    limits how long it keeps other writers waiting. ``fences`` are the named locks that COMMIT requires.
+    limits how long the transaction keeps other writers waiting. ``fences`` are the named locks that COMMIT requires.
     """
 
     transitions: ClassVar[Transitions]
@@ -136,7 +139,8 @@ class Transaction(ABC):
     def is_writing(self) -> bool:
         """Whether the transaction has begun to write or to lock rows, so that others may be waiting for it.
 
-        A lost one counts too. The watcher's thread can lose it at any time, and it must not pass for a reader then.
+        This stays true in the state LOST, after a failure has rolled the transaction back. The watcher's thread can
+        cause that at any time, and the transaction must not then be taken for one that has only read.
         """
         return self.state is not TransactionState.READING
 
@@ -144,7 +148,8 @@ class Transaction(ABC):
     def given_ids(self) -> Mapping[NewIds, object]:
         """Return the automatic ids that the application may know, each with whether it was reserved.
 
-        An id from the lock manager has that leader's term and the lineage instead. It is reserved while those last.
+        For ids from the lock manager, the value is the leader's term and the lineage instead. Such ids stay reserved
+        as long as neither of the two changes.
         """
 
     def check(self) -> None:
@@ -168,7 +173,10 @@ class Transaction(ABC):
         ) from failure
 
     def _move_to(self, state: TransactionState) -> None:
-        """Change the state. An unlisted transition raises InternalError, or after the end what :meth:`check` does."""
+        """Change the state. Raise InternalError if ``transitions`` does not allow that.
+
+        If the transaction has already ended, raise the error of :meth:`check` instead.
+        """
         if state is not self.state and state not in self.transitions[self.state]:
             if self.state in ENDED:
                 self.check()
@@ -184,7 +192,10 @@ class Transaction(ABC):
         self._depends_on_schema_change |= not sql.startswith(CREATES_NOTICES)
 
     def hand_over(self, successor: Transaction) -> Transaction:
-        """Let a transaction of another class take the place of this one, which has not begun to write. Return it."""
+        """Let ``successor``, a transaction of another class, take this one's place. Return ``successor``.
+
+        This transaction must not have begun to write.
+        """
         self.close_snapshot()
         successor._implicit = self._implicit
         successor._fences = self._fences
@@ -260,8 +271,8 @@ class Transaction(ABC):
     ) -> Result:
         """Run a statement that sees the transaction's writes. A failure may roll back the whole transaction.
 
-        Raise PEP 249's exceptions. With ``nowait``, a locked row raises LeaseTimeout at once. ROLLBACK TO leaves a
-        write that is not ``undone``.
+        Raise PEP 249's exceptions. With ``nowait``, a locked row raises LeaseTimeout at once. If ``undone`` is false,
+        the write survives a later ROLLBACK TO.
         """
 
     # ---- the write lease
@@ -355,7 +366,10 @@ class Transaction(ABC):
 
     @contextmanager
     def _lost_on_error(self) -> Iterator[None]:
-        """Roll back if the block fails. Django hides the error of a savepoint, so COMMIT must raise one too."""
+        """Roll the transaction back if the block fails.
+
+        Django hides the error of a savepoint's statement. The state LOST makes the later COMMIT raise an error too.
+        """
         try:
             yield
         except Exception as error:
@@ -414,7 +428,8 @@ class Transaction(ABC):
     def interrupted(self, interruption: BaseException) -> None:
         """Roll back after an interruption, unless the transaction has only read from this node's file.
 
-        The statement may or may not have run and been recorded. COMMIT could then send other writes than were seen.
+        The interrupted statement may or may not have run and been recorded. So a COMMIT could send other writes than
+        those whose results the application has seen.
         """
         if self.state is TransactionState.LOST:
             self._leave(undo=True)
@@ -467,7 +482,8 @@ def read_from_file(
 ) -> Answer | None:
     """Run ``select`` on a reader that sees the state of the write session. Return None if there is no such reader.
 
-    The session returns all rows at once. Until the first write, a reader gives the same rows, and can spool them.
+    The write session would return all rows at once. Until the transaction's first write, a reader of the node's file
+    gives the same rows, and can spool a large result to keep it out of memory.
     """
     for _ in range(3):
         transaction.execute("SELECT 1", None, writes=False)  # revalidates the transaction if its session is outdated
