@@ -22,7 +22,10 @@ FOUNDED_ALONE = "founded_alone"
 REPLACES = "replaces"
 """The metadata key, and the handshake's fact, for the id of the cluster that `raft recover` has replaced here."""
 UNLOGGED = "taken_over"
-"""The metadata key for the index up to which the database has content that never passed through the log."""
+"""The metadata key that marks the newest change of the database that never passed through the log.
+
+The value is the log index of that change minus 1, but at least 1. No node may join until the log begins after it.
+"""
 RENAMED = "renamed"
 """The metadata key that is set while a member's address has changed, but no log entry records the change yet."""
 ADDRESS = "address"
@@ -119,9 +122,11 @@ class Admission:
 
     @property
     def is_new_disk(self) -> bool:
-        """Whether the log lists this address only with other disks, whose removal does not concern this node.
+        """Whether the log lists this node's address only with the ids of other disks.
 
-        A founder that `raft add` expects again receives the log without an admission, and so reads that removal.
+        A removal in the log then concerns an earlier node at this address, not this one. The case arises when `raft
+        add` expects a removed founder again: the new node gets the log without an admission, and so reads the old
+        removal.
         """
         listed = (members.get(self._config.address) for members in self._log.members_since(0))
         ids = {member.id for member in listed if member is not None and member.id}

@@ -16,7 +16,7 @@ _DECIDED = "decided"
 """The metadata key for the index of the entry in which `raft recover` forces a request to fail."""
 
 EDITS = "edits"
-"""The key under which the log keeps the earlier results of :func:`edits_of`."""
+"""The metadata key for the results of :func:`edits_of` but the newest, which is derived from UNLOGGED."""
 EDITS_KEPT = 64
 
 

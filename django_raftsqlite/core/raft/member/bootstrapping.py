@@ -13,8 +13,8 @@ from .admission import Admission
 class Bootstrapping:
     """Keeps an initial member with a lost disk from starting a second cluster, or electing an outdated leader.
 
-    An initial member cannot distinguish a lost disk from a first start, so the rules apply to both (ADR 11). The
-    rules end when the log receives an entry. This object belongs to the loop thread.
+    An initial member cannot distinguish a lost disk from a first start, so the rules apply to both (decision 11 in
+    docs/design/decisions.md). The rules end when the log receives an entry. This object belongs to the loop thread.
     """
 
     def __init__(self, config: RaftConfig, log: RaftLog, peers: Peers, admission: Admission) -> None:
@@ -25,7 +25,11 @@ class Bootstrapping:
         self._log_ends: dict[str, tuple[int, int]] = {}
         self._began = clock.now()
         self.awaited: frozenset[str] = frozenset()
-        """The nodes that must ask to join before this node, which has always been alone, may lead again."""
+        """The peers that have not yet asked to join. This node stands for no election until all of them have.
+
+        The set is used for a node that has always been alone, and whose settings now list other peers. A peer's
+        request to join shows that the peer has no cluster of its own.
+        """
 
     @property
     def in_progress(self) -> bool:

@@ -78,6 +78,7 @@ class Elections:
         self._grace_given = False
         self._committed = 0
         self._committed_term = 0
+        # The peer that has reported _committed, the highest commit index that any peer has reported.
         self._committed_there = ""
 
     @property
@@ -208,7 +209,7 @@ class Elections:
     def allow_for_stall(self, stalled: float) -> None:
         """Postpone an election or step-down for as long as the event loop has ``stalled``, up to an election timeout.
 
-        The loop can then read the messages that arrived during the stall. And its peers may still be stalled: all
+        The loop can then read the messages that arrived during the stall. The peers may still be stalled too: all
         members write the same large transaction at the same time, and their logs' syncs wait behind it.
 
         A delay of up to one heartbeat interval is no stall. No further extension is granted until the leader (or, on

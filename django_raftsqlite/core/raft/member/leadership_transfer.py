@@ -157,7 +157,8 @@ class LeadershipTransfer:
         """Whether the leader is about to hand over, so that proposals should pause briefly."""
         if not self._raft.is_leader:
             return False
-        # Current reads ask only members, so a leader that has removed itself must not get to see a later write.
+        # A leader that has removed itself must propose no more writes. Current reads ask only members, and so could
+        # miss a write that this node has already applied and shown.
         if self._request is not None or not self._raft.is_voter:
             return True
         return self._reluctance.yielding(clock.now())

@@ -283,7 +283,10 @@ class Membership:
             pass  # A later tick tries again.
 
     def pause_admissions(self, *, paused: bool) -> None:
-        """Admit no members in this term, while the protocol version rises and older nodes cannot yet be refused."""
+        """Stop admitting members for the rest of this term, or resume admissions if ``paused`` is false.
+
+        The leader pauses while it raises the protocol version, since the handshake cannot refuse older nodes yet.
+        """
         self._closed_in = self.raft.term if paused else None
 
     def allow_promotion(self, peers: frozenset[str]) -> None:

@@ -27,8 +27,7 @@ class ReadIndex:
     later leader can have committed an entry before the round began. A read that arrives during a round waits for the
     next round, because the current one may have begun before a commit that the read must see.
 
-    Requests are numbered. Times of receipt prove nothing, since a reply may have been in transit for long (audit
-    R16).
+    Requests are numbered. Times of receipt prove nothing, since a reply may have been in transit for long.
 
     ``quorum`` returns whether the given peers and this member form a majority.
 

@@ -215,8 +215,8 @@ class Replica:
     def has_quorum_contact(self) -> bool:
         """Whether this member leads and has heard from a quorum within the configured election timeout.
 
-        Slow links can lengthen a member's timeout. With equal settings, no member's is shorter than the configured
-        one.
+        Slow links can lengthen a member's timeout. But if all members have the same settings, no member's timeout is
+        shorter than the configured one.
         """
         return self.is_leader and self._elections.heard_quorum(self.config.election_timeout)
 
@@ -318,7 +318,7 @@ class Replica:
         self._answer(peer, kind, message)
 
     def _answer(self, peer: str, kind: str, message: Message) -> None:
-        """Handle a message that counts, so that the replies name it."""
+        """Handle a message that :meth:`receive` has accepted. Replies sent meanwhile carry its sequence number."""
         outbox = self._outbox
         outbox.answering = message.get("seq")
         outbox.quiet = message.get("quiet", False)

@@ -16,10 +16,13 @@ With a longer timeout, the wait after a leader's failure would cost more than an
 _SAMPLES = 8
 _FIRST = 4
 _FIRST_INTERVAL_SECONDS = 0.1
+"""The seconds between two pings to a peer, until there are _FIRST samples of its round trip."""
 _FAR_INTERVAL_SECONDS = 1.0
+"""The seconds between two later pings, if the last round trip took _NEAR_SECONDS or longer."""
 _NEAR_INTERVAL_SECONDS = 5.0
+"""The seconds between two later pings, if the last round trip was shorter."""
 _TIMEOUT_SECONDS = 10.0
-"""The intervals between pings for the first samples, a far peer and a near peer; and the wait for an answer."""
+"""The seconds after which an unanswered ping is sent again."""
 _NEAR_SECONDS = 0.01
 """The round-trip time below which a peer is pinged less often.
 

@@ -25,6 +25,7 @@ A certificate that was not valid yet may have become valid meanwhile.
 _NO_CHECK_TIME = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which the ssl module has no name."""
 _FLIGHTS = 4
+"""The most rounds of messages in the TLS handshake that :func:`_presented` performs in memory."""
 
 
 class Certificates:

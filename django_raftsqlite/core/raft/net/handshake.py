@@ -16,9 +16,10 @@ the key is public and the TLS certificate is the proof. With neither, no peer is
 Without a secret, only the members that a node knows get a session. A former member of the cluster learns of the
 removal from the refusal (``not_member``). None of the former member's claims are trusted.
 
-A node may have to yield to a cluster that counts it as a member (:attr:`Identity.yields_to`). That cluster would
-refuse its hello before any proof. So the node answers as one that has no cluster yet, checks the dialer's proof, and
-then refuses the session.
+A node may be dialled by a cluster that counts it as a member, while the node holds another cluster's data. The node
+may then have to stop serving (:attr:`Identity.yields_to`), but only if the dialer authenticates. The dialer would
+refuse the node's true hello before sending any proof. So the node answers as one that has no cluster yet, checks the
+dialer's proof, and then refuses the session.
 
 While one secret is being replaced by another, a member has two. The dialer proves both (``also`` is the second
 proof), and the acceptor accepts either and answers with the same one. So two members can connect if they share a
@@ -382,7 +383,8 @@ class Handshake:
             self._theirs = Hello.parse(message, self._identity)
             self._check(self._theirs)
             if self._dial is not None:
-                _check_release(self._theirs)  # after our proof, the other side would begin the session
+                # Check before sending the proof, after which the other side would begin the session.
+                _check_release(self._theirs)
                 first, *others = (self._proof("dialer", key) for key in self._identity.keys)
                 return {"proof": first, "also": others[0]} if others else {"proof": first}
             self._mine = self._identity.hello(self._theirs.source)
@@ -399,7 +401,7 @@ class Handshake:
         return None if self._dial is not None else {"proof": self._proof("acceptor", key)}
 
     def _claim_in(self, message: dict[str, Any]) -> Hello | None:
-        """Return the dialer's hello if this node must yield to the dialer's cluster once a proof follows."""
+        """Return the dialer's hello if this node must stop serving once the dialer has authenticated. Else None."""
         identity = self._identity
         if self._dial is not None or identity.fresh:
             return None

@@ -15,7 +15,10 @@ from ...common.interruptions import Future
 from ...common.shortages import start_thread
 
 _REFRESH_SECONDS = 0.2
-"""How long a caller waits for a new answer if there is an earlier one. A later answer serves the next caller."""
+"""The seconds that a caller waits for a lookup if the member's addresses are already known.
+
+The caller then gets the known addresses. The lookup goes on, and its result serves the next caller.
+"""
 
 
 async def getaddrinfo(host: str, port: int) -> Sequence[Any]:

@@ -30,6 +30,7 @@ MAX_STRANGERS = 32
 """The most unauthenticated connections that may be open at once."""
 
 _FIRST_DELAY_SECONDS = 0.05
+"""The first pause, in seconds, between two attempts to dial a peer. It doubles up to MAX_DIAL_DELAY_SECONDS."""
 _OVERDUE_SECONDS = 10.0
 """How long a peer that should dial this node may stay away before this node logs its own failures to connect.
 
@@ -41,9 +42,11 @@ _FIRST_SHARE = 0.2
 The first attempt is short because, if packets were lost, a new connection is faster than TCP's retransmission.
 """
 _OWN_NAME_SECONDS = 30.0
+"""The seconds between two lookups of this node's own host name, which detect that its IP address has changed."""
 _OWN_NAME_SOON_SECONDS = 2.0
-"""How often this node looks up its own name: usually, and while a peer is missing or the address has changed."""
+"""Replaces _OWN_NAME_SECONDS while a peer has no session, or a problem with the host names is known."""
 _GRACE_SECONDS = 0.3
+"""The seconds that a stopping node gives its sessions to send their buffered data."""
 _BACKLOG = 100
 
 
@@ -106,6 +109,7 @@ class Transport:
         self._own_name_asked = 0.0
         self._dns_problem: str | None = None
         self._dialers: dict[str, asyncio.Task[None]] = {}
+        # For each peer, the event that cuts the pause short before the next attempt to dial that peer.
         self._called: dict[str, asyncio.Event] = {}
         self._keeper: asyncio.TimerHandle | None = None
         self._closing = False
@@ -115,6 +119,7 @@ class Transport:
         self._interval = max(0.1, config.election_timeout)
         self._handshake_timeout = handshake_timeout(config.election_timeout)
         self._dial_timeouts: dict[str, float] = {}  # longer timeouts for peers whose last handshake timed out
+        # The seconds without any data from a peer after which its session is closed.
         self._silence = max(1.0, 6 * config.election_timeout)
 
     @property

@@ -177,7 +177,8 @@ class RaftLog(Journal):  # type: ignore[misc]
     ) -> None:
         self.path = path
         self.fault: str | None = None
-        self.full = False  # The fault is only a lack of space. That is never so after a failed fsync.
+        # Whether the fault is only a lack of disk space. A failed fsync never counts as that.
+        self.full = False
         self.dirty = False
         self.synced: Callable[[float], object] = lambda _seconds: None
         self.changed: Callable[[], object] = lambda: None

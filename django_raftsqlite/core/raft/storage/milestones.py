@@ -18,7 +18,9 @@ class Milestones:
     """
 
     OF_TERM = 3
+    """How many entries at the start of each term are recorded."""
     MOST = 900
+    """The most records that are kept. The oldest are dropped first."""
 
     def __init__(self, known: Sequence[tuple[int, int, int]] = ()) -> None:
         self.all = [(index, term, checksum) for index, term, checksum in known]
