@@ -124,9 +124,9 @@ class Admission:
     def is_new_disk(self) -> bool:
         """Whether the log lists this node's address only with the ids of other disks.
 
-        A removal in the log then concerns an earlier node at this address, not this one. The case arises when `raft
-        add` expects a removed founder again: the new node gets the log without an admission, and so reads the old
-        removal.
+        A removal in the log then concerns an earlier node at this address, not this one. That happens if a removed
+        founder is expected again after `raft add`: the new node gets the log without an admission, and so reads the
+        old removal.
         """
         listed = (members.get(self._config.address) for members in self._log.members_since(0))
         ids = {member.id for member in listed if member is not None and member.id}

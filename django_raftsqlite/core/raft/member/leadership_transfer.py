@@ -157,8 +157,8 @@ class LeadershipTransfer:
         """Whether the leader is about to hand over, so that proposals should pause briefly."""
         if not self._raft.is_leader:
             return False
-        # A leader that has removed itself must propose no more writes. Current reads ask only members, and so could
-        # miss a write that this node has already applied and shown.
+        # A leader that has removed itself pauses its proposals too. Current reads ask only members, so this node must
+        # not get to see a later write.
         if self._request is not None or not self._raft.is_voter:
             return True
         return self._reluctance.yielding(clock.now())
