@@ -53,7 +53,8 @@ class RequestId(NamedTuple):
 class Counts(NamedTuple):
     """The results of `last_insert_rowid()`, `changes()` and `total_changes()`.
 
-    A negative ``changes`` is the complement of the count, and asks to set SQLite's own.
+    A negative ``changes`` encodes the count ``~changes``, so -1 stands for 0 and -3 for 2. SQLite's own counter is
+    then set to that count, instead of only overriding the SQL function.
     """
 
     rowid: int
@@ -107,11 +108,14 @@ class RowLock(NamedTuple):
 
 
 class Pinned(NamedTuple):
-    """A write that names its rows: a VALUES clause with ``width`` columns between the SQL ``before`` and ``after``.
+    """A write's rewritten form: the SQL ``before``, a VALUES clause with ``width`` columns, and the SQL ``after``.
 
-    ``values`` holds those of all rows. If ``key_width`` is not 0, so many columns name a row, and SQLite chooses the
-    order of the rows. ``single`` is SQL for one row's values, which finds the row by its key. Rows go ``one_by_one``
-    if SQLite might scan the table for several.
+    - ``values`` holds the values of all rows, one row after the other.
+    - ``key_width`` is the number of leading columns that hold a row's key, in an UPDATE whose rows SQLite may write
+      in any order. In all other writes it is 0.
+    - ``single`` is simpler SQL for just one row, which finds that row by its key. It is empty for an INSERT.
+    - ``one_by_one`` means that each row needs a statement of its own, because SQLite might scan the whole table for a
+      list of several keys.
     """
 
     before: str
@@ -135,19 +139,22 @@ class Found(NamedTuple):
 
 
 class AccessSet(NamedTuple):
-    """The locks that a statement needs, and the way to repeat it after others have committed.
+    """The locks that a statement needs, and the way to repeat the statement after others have committed.
 
-    - ``references`` has the foreign keys that it set or cleared: the child's table and lock key, the foreign key's
-      number, and the parent's table and lock key, which is None if there is no parent now.
-    - ``pinned`` is the statement that can replace it, if there is one.
-    - ``is_row_local`` means that ``pinned``, or nothing if that is None, makes the same changes as long as its
-      ``rows`` are unchanged. Those have a table, a primary key, and the hash that the write left, or None if they are
-      only locked.
-    - ``digest`` is a hash of the changes of any other write.
+    - ``references`` has the foreign keys that the statement set or cleared: the child's table and lock key, the
+      foreign key's number, and the parent's table and lock key, which is None if there is no parent now.
+    - ``pinned`` is the statement's rewritten form, if it has one.
+    - ``is_row_local`` means that ``pinned`` makes the same changes as long as ``rows`` are unchanged. If ``pinned``
+      is None, there is then nothing to repeat.
+    - ``rows`` has each row's table, its primary key, and the hash of the row after the write. The hash is None for a
+      row that is only locked.
+    - ``digest`` is a hash of the changes of a write that is not row-local.
     - ``unrepeatable`` says why the statement might give another result although its locks were held.
-    - ``escalated`` means that the statement has locked tables only because nobody asked for its many rows.
-    - ``passes`` means that none of its rows is among those that others have locked in these tables.
-    - ``hides_rowid`` means that its table has a rowid beside the primary key, which a replay may choose anew.
+    - ``escalated`` means that a large statement has locked whole tables, and could lock single rows if it ran again.
+    - ``passes`` means that the statement has met none of the rows that others have locked in these tables. So the
+      tables can be locked *in passing*: all but those rows.
+    - ``hides_rowid`` means that the statement's table has a rowid beside the primary key, which a replay may choose
+      anew.
     - ``provisional`` has all tables whose new rows may thus get other rowids, also those that a trigger has filled.
     """
 
@@ -569,7 +576,10 @@ def rowcount_digest(rowcount: int) -> bytes:
 
 
 def short_hash(values: Sequence[SQLiteValue]) -> int:
-    """Return a hash of 56 bits of a row or a key. That of several rows is the XOR of theirs, and no row has 0."""
+    """Return a 56-bit hash of a row or a key.
+
+    Callers combine the hashes of several rows by XOR, so 0 stands for the absence of rows.
+    """
     return int.from_bytes(hashlib.blake2b(new_packer().pack(values), digest_size=7).digest())
 
 

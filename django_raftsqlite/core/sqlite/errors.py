@@ -21,7 +21,8 @@ class StatementError(Exception):
     ``kind`` then selects the PEP 249 class that the driver raises. The kinds are ``"sqlite"``, ``"binding"``,
     ``"unicode"``, ``"overflow"``, ``"function"`` and ``"unsupported"``.
 
-    If a write has collided with a row in a dry run, the error stands only with the locks of its ``access_set``.
+    ``access_set`` is set if a write has collided with an existing row in a dry run. Another transaction may be
+    changing that row, so the error is final only once the lock manager has answered the requests in the access set.
     """
 
     access_set: Any = None
@@ -108,7 +109,8 @@ def convert_error(exc: BaseException) -> StatementError:
 
     MemoryError and interruptions are not results of the statement, and are raised again.
     """
-    raise_if_interruption(exc, foreign=True)  # a function may time out in the host, where no caller's limit is
+    # A TimeoutError may be a SQL function's own, so it does not count as the caller's time limit here.
+    raise_if_interruption(exc, foreign=True)
     return replayed_error(exc)
 
 

@@ -39,9 +39,12 @@ class Rules(NamedTuple):
     hashes_by_key: bool
     """Changed rows are hashed by their keys, and not in the way in which a version of SQLite lists them."""
     detects_replaced_rows: bool
-    """A REPLACE that may have deleted a watched row unseen makes the consumers reload."""
+    """The change feed's consumers must reload if a REPLACE may have deleted a watched row without being recorded."""
     rebuilds_indexes: bool
-    """All members rebuild their computed indexes when this rule begins. Then each keeps them right for its SQLite."""
+    """All members rebuild their computed indexes when this rule begins.
+
+    From then on, each member keeps those indexes consistent with the results of its own SQLite.
+    """
     reads_whole_names: bool
     """A name without quotes may have symbols and combining marks, as in SQLite."""
     hashes_written_rows: bool

@@ -1,7 +1,7 @@
 """All that the core knows about the tables of the services, such as the cache, the keys and the uploaded files.
 
-The core cannot import the services, so their names and statements are repeated here, and nowhere else.
-``tests/unit/services/test_service_tables.py`` compares this module with the SQL that the services really send.
+The core cannot import the services, so their names and statements are repeated here, and nowhere else. A test
+compares this module with the SQL that the services really send.
 """
 
 import re
@@ -47,7 +47,7 @@ access set. Apply's digest covers them like any other table.
 """
 
 NOT_DERIVED = " AND ".join(f"name NOT GLOB '{prefix}*'" for prefix in DERIVED)
-"""The condition for the other rows of `sqlite_schema`."""
+"""The SQL condition for the rows of `sqlite_schema` whose names have none of the prefixes in DERIVED."""
 
 COMPANION = "raftsqlite_sorted"
 """The prefix of the indexes that repeat a project's index in a locale's order. No logical copy has them."""

@@ -262,7 +262,11 @@ class StatementCounters:
         self._start = self._connection.total_changes() - counts.total
 
     def _set_changes(self, count: int) -> None:
-        """Set SQLite's `changes()`. An override cannot see a trigger's step that leaves that count as it was."""
+        """Set SQLite's own `changes()` to ``count``, by inserting that many rows into a table that stores nothing.
+
+        Overriding the SQL function is not enough inside a trigger. The override ends when SQLite's own count changes,
+        and so would miss a step of the trigger that happens to leave that count as it was.
+        """
         if count == self._connection.changes():
             return
         if not self._has_sink:
@@ -287,7 +291,8 @@ class StatementCounters:
     def refuse_unknown(self) -> None:
         """Let the functions raise StatementError if a statement lacks their values. Apply must not call this.
 
-        That finds the calls which the driver has not foreseen, since its copy of the schema lacked a view.
+        The driver sends the values only if it expects the statement to call one of the functions. It can miss a call
+        inside a view that its cached schema does not have yet.
         """
         for read in (self.last_insert_rowid, self.changes, self.total_changes):
             self._connection.create_scalar_function(read.__name__, partial(self._if_known, read), 0)

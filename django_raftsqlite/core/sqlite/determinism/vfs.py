@@ -107,7 +107,11 @@ _dropped: dict[int, BaseException] = {}  # by thread
 
 
 def _keep_dropped(unraisable: sys.UnraisableHookArgs) -> None:
-    """Keep an exception of a callback, which ctypes drops. No ``try`` covers the start of a function."""
+    """Keep an exception that a callback has raised, and that ctypes would drop, for :func:`raise_dropped`.
+
+    A ``try`` inside the callback would not do: a signal handler can raise at the function's start, before the
+    ``try``.
+    """
     traceback = unraisable.exc_traceback
     error = unraisable.exc_value
     if error is not None and traceback is not None and traceback.tb_frame.f_code in _callbacks:

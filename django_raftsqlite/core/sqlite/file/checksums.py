@@ -14,7 +14,10 @@ from ..determinism.connections import SQLiteConnection
 from .wal import read_frames
 
 SAMPLE_BYTES = 16 * 1024 * 1024
-"""A file up to this size is covered in full. Of a larger one, a sample and the most recently written pages are."""
+"""A file of up to this many bytes gets a checksum for every page.
+
+In a larger file, only a sample of the pages and the most recently written pages get one.
+"""
 RUN_PAGES = 64
 """The most pages that are read at once."""
 
@@ -67,8 +70,12 @@ class PageChecksums:
         self._page_size: int = connection.pragma("page_size")
         self._limit = SAMPLE_BYTES // self._page_size
         self.wal = LockableFile(connection.filename_wal)
-        # By page, oldest first: its last frame's serial number, its checksum, and the earlier ones if all are known.
+        # For each page number, least recently written first: the serial number of the page's last frame, the checksum
+        # of that version, and the checksums of the earlier versions that the main file may still hold. The last is
+        # None if those versions are not all known.
         self._pages: dict[int, tuple[int, int, list[int] | None]] = {}
+        # _serial counts the frames that were read here, and goes on counting when the WAL begins again. The frames up
+        # to the serial number _written_back are in the main file. _size is the database's size in pages.
         self._serial = self._written_back = self._size = 0
         self._index: WalIndex | None = None
         self.follow()

@@ -63,7 +63,8 @@ class Watch:
     def check_files(self, *, thorough: bool = True) -> None:
         """Raise ForeignWrite if one of the files was replaced or removed, or the main file was overwritten.
 
-        Without ``thorough``, raise it instead of reading the main file.
+        If the main file's size or time has changed, a ``thorough`` check compares its pages with the checksums. Any
+        other check then raises ForeignWrite at once.
         """
         try:
             main, wal, _ = found = [*map(os.stat, self._paths)]

@@ -20,19 +20,26 @@ from ..determinism.connections import WRITER_CACHE_KIB
 from ..text import traits
 
 SMALL_KIB: Final = 2000
-"""SQLite's default. A reader with another size has it from the project's PRAGMA, and keeps it."""
+"""The size in KiB of a reader's own cache, which is SQLite's default.
+
+A reader with another size has got it from a PRAGMA of the project, and so borrows no large cache.
+"""
 LARGE_KIB: Final = (16_000, 32_000)
-"""SQLite lets each sort of a statement take as much memory again."""
+"""The sizes in KiB of the two large caches. SQLite lets each sort of a statement take as much memory again."""
 _FEW_PAGES: Final = 750
 """A statement that reads fewer pages from the file gains too little from a large cache."""
 _REVISITS: Final = re.compile(r"\bJOIN\b|\(\s*SELECT\b|\bGROUP BY\b", re.IGNORECASE)
 """The signs that a statement may need a page twice. A plain scan is quicker in a small cache."""
 _STATEMENTS_KEPT: Final = 10_000
 JOB_KIB: Final = 400_000
-"""The most that a writer's cache holds during a job. Only one of a node's two writers works at a time."""
+"""The KiB to which a writer's cache may grow during a job.
+
+A node's two writers are the speculative connection and the apply connection. Only one of them works at a time.
+"""
 JOB_SHARE: Final = 1 / 8
-"""The most that it takes of the memory that the process can get."""
+"""The largest share of the process's memory limit to which a writer's cache may grow."""
 _KEPT_BYTES: Final = 4_000_000
+"""If a writer's cache uses more than this many bytes after a transaction, its memory is released."""
 
 # All threads share these without a lock, by atomic operations, since the garbage collector also ends loans.
 _free = list(LARGE_KIB)
@@ -89,7 +96,8 @@ class PageCache:
         self._statement = 0
         if self._loan:
             if pages >= _FEW_PAGES:
-                trim_heap()  # or the arena of each thread would keep a large cache's pages
+                # Otherwise each thread's malloc arena would keep the pages of a large cache.
+                trim_heap()
             self._loan()
             self._loan = None
 
@@ -98,7 +106,7 @@ class WriterCache:
     """The cache of the speculative or the apply connection. The thread that uses the connection owns it.
 
     If the changed pages outgrow the cache, SQLite *spills* them to the WAL. A job whose rows are scattered would then
-    write the same pages many times, and again at each return.
+    write the same pages many times, and again whenever it replays its writes after a yield.
     """
 
     def __init__(self, connection: apsw.Connection) -> None:
@@ -121,5 +129,7 @@ class WriterCache:
             with suppress(apsw.Error):  # an interrupt came late; the next transaction's end tries again
                 connection.pragma("cache_size", -WRITER_CACHE_KIB)
                 self._is_large = False
-            trim_heap()  # the other writer's thread has another arena
+            # Return the memory to the system. The other writer's thread has another malloc arena, and could not reuse
+            # it.
+            trim_heap()
         return connection.status(apsw.SQLITE_DBSTATUS_CACHE_SPILL, True)[0] > 0

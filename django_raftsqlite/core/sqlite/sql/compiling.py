@@ -60,10 +60,11 @@ class Actions:
     The names of tables, columns, functions and modules are in lower case.
 
     - ``verb`` is "INSERT", "UPDATE", "DELETE", "CREATE", "DROP" or "ALTER", and else "". ``target`` is the table or
-      view of the first three.
-    - ``redefined`` holds the existing tables that the last three affect, and ``defined`` what they create or drop.
+      view of an INSERT, UPDATE or DELETE.
+    - ``redefined`` holds the existing tables that a CREATE, DROP or ALTER affects, and ``defined`` the names of the
+      objects that it creates or drops.
     - ``schemas`` holds the schemas used ("main", "temp" or an attached one), and ``written`` those written to.
-    - ``altered`` holds the schema of an ALTER TABLE's table, and ``module`` that of a new virtual table.
+    - ``altered`` holds the schema of an ALTER TABLE's table, and ``module`` is the module of a new virtual table.
     - ``changes`` has the changed tables, and ``calls`` the called functions. Each maps them by the trigger, view or
       common table expression in which that happens, with None for the statement itself.
     - ``read`` and ``updated`` hold the (table, column) pairs that the statement reads and sets.

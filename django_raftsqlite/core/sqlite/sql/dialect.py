@@ -32,8 +32,11 @@ _FUNCTIONS: Final = """
     geopoly_debug rtreecheck rtreedepth rtreenode
     sqlite_compileoption_get sqlite_compileoption_used sqlite_log sqlite_source_id sqlite_version
 """
-"""The allowed ones among the functions that SQLite does not call deterministic. The log has the inputs of the first
-line, and members compare those of the last."""
+"""The functions that a write may call although SQLite does not mark them as deterministic.
+
+The first line's functions get their inputs from the log entry. The last line's describe the SQLite build, which the
+members compare.
+"""
 
 _MODULES: Final = """
     fts3 fts3tokenize fts4 fts4aux fts5 fts5vocab geopoly rtree rtree_i32 json_each json_tree jsonb_each jsonb_tree
@@ -131,7 +134,11 @@ class Dialect:
         return sorted(table for table in unstored | stored.keys() if stored.get(table, table) not in allowed)
 
     def _is_among(self, table: str, addresses: set[str], actions: Actions) -> bool:
-        """Return whether a program uses a virtual table. The authorizer's names also stand for WITH's tables."""
+        """Return whether the virtual ``table`` is among those at the ``addresses`` that a program uses.
+
+        Addresses are compared where possible, since a name from the authorizer may also be that of a table in a WITH
+        clause.
+        """
         try:
             own = program_of(self._connection, f"SELECT 1 FROM {quoted(table)}")[0].read_virtual
         except apsw.SQLError:  # a module that is no table by itself, or needs arguments
@@ -150,7 +157,7 @@ class Dialect:
         return _LOCALES if content.has_locales and self._is_among(table, stored, actions) else content.refusal
 
     def _content_of(self, table: str) -> ContentVerdict:
-        """Judge the queries that a full-text table starts. They are in no program of a write."""
+        """Judge the queries by which a full-text table reads its content. No write's program shows them."""
         started = statements_within(self._connection, f"SELECT * FROM {quoted(table)} LIMIT 1")
         has_locales = False
         for sql in (each for each in started if first_word(each) == "SELECT"):

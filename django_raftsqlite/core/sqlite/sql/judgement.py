@@ -1,7 +1,8 @@
-"""The one judgement of a statement: whether it may run, and what it can reach. It lasts as long as the schema.
+"""The judgement of a statement: whether it may run, and what it can reach. It is valid until the schema changes.
 
-It rests on SQLite's authorizer, its compiled program and its pragmas. Apply and the rewriting of SQL cannot ask
-those, and read a write's verb and table from its text. So a write whose text reads otherwise is refused.
+The judgement rests on SQLite's authorizer, the compiled program and the pragmas. The code that applies or rewrites a
+write cannot ask those, and reads the write's verb and table from its text. So a write is refused if its text suggests
+another verb or table than SQLite has compiled.
 """
 
 from __future__ import annotations
@@ -130,7 +131,8 @@ def judgement_of(
     if first_word(sql) in _WITHOUT_OWN_CODE:
         return _HARMLESS
     dialect = Dialect(connection, {} if contents is None else contents)
-    # The program comes first, since a virtual table's first use shows the authorizer that table's own statements.
+    # Compile the program first. At a virtual table's first use, the authorizer would also report the statements that
+    # the table runs internally.
     program = program_of(connection, sql)
     actions = actions_of(connection, sql)
     if not actions.written:

@@ -16,7 +16,7 @@ _EXTREME = r'(?<=^SELECT )(MIN|MAX)(?= ?\( ?[\w."]+ ?\)( AS \S+)? FROM\b(?!.*\b(
 _PICK = re.compile(rf"{_EXTREME}|\b{SLICE.pattern}$", re.IGNORECASE)
 """The parts by which a SELECT picks rows: min() or max() of its only column over all rows, and a LIMIT."""
 _MANY_KEYS = 1000
-"""The number of integer keys above which they are one text. As VALUES, each would take long to compile and judge."""
+"""Above this many integer keys, they are written as one JSON array. VALUES would take long to compile and judge."""
 
 
 def among(alias: str, columns: Sequence[str], keys: Collection[Row]) -> str:
@@ -63,10 +63,15 @@ def narrowed_write(sql: str, columns: Sequence[str], keys: Collection[Row]) -> t
 
 
 def _staying_picked(condition: str, alias: str, key: Sequence[str]) -> str:
-    """Return a condition under which a row that was picked stays so, although new rows precede it.
+    """Return a condition that a picked row still meets, although newer rows now precede it.
 
-    The LIMIT, min() or max() is left out of ``key IN (SELECT ...)``, if the row cannot have matched without that
-    part, and no change of the row can affect it. Anywhere else, that would admit rows that no longer match.
+    1. ``DELETE FROM t WHERE id IN (SELECT id FROM t WHERE due ORDER BY id LIMIT 1)`` picks row 7.
+    2. Another transaction commits row 5, which is due too. The same condition would now miss row 7.
+    3. So the LIMIT is left out. The caller restricts the statement to row 7, which matches as long as it is due.
+
+    A LIMIT, min() or max() is left out only in ``key IN (SELECT ...)`` or ``key = (SELECT ...)``, and only if the row
+    cannot have matched without that comparison and the subquery does not refer to the row. Anywhere else, leaving it
+    out would admit rows that no longer match.
     """
     outer = list(outer_tokens(condition))
     words = [folded(token.text) for _, token in outer]

@@ -35,7 +35,8 @@ _FEW_ROWS = 500  # SQLite scans a table for a list of keys if its statistics cou
 class Unique(NamedTuple):
     """A unique index. Each of the ``expressions`` is NULL for a row that the index leaves out.
 
-    Each of the ``collations`` is a function with the same result for all texts that are equal under it.
+    ``collations`` has a key function for each expression, which gives the same result for all texts that are equal
+    under that expression's collation.
     """
 
     name: str
@@ -65,9 +66,10 @@ class TableKeys:
     """The keys of an ordinary table, whose ``name`` is in lower case.
 
     - ``columns`` are quoted, and ordered as in a changeset. A table without a primary key begins with ``_rowid_``.
-    - ``identity`` is the key that names a row, and ``stored`` holds the positions of the columns that matter.
-    - ``parents`` holds each table to which this one refers, the referring columns, and the parent's if named. They
-      are in the order of the table's definition.
+    - ``identity`` is the key that names a row, and ``stored`` is the slice of ``columns`` that a rewritten form
+      writes. That is all of them, except the id of a table in NAMED_BY_UNIQUE_KEY.
+    - ``parents`` holds each table to which this one refers, the referring columns, and the parent's columns if the
+      foreign key names them. The foreign keys are in the order of the table's definition.
     - ``automatic`` is the INTEGER PRIMARY KEY, if there is one. ``reservable`` says that it has AUTOINCREMENT, and
       that the table has no ON CONFLICT clause.
     - ``unique_columns`` are those whose change can make a row collide with another.
@@ -233,7 +235,8 @@ def _conflict_clauses(
         insert = program_of(
             connection, f"INSERT INTO {quoted(table)} ({columns}) {values_clause(1, len(described))}"
         )[0]
-    except apsw.SQLError:  # as if its trigger names a missing table
+    # The INSERT does not compile, as when a trigger names a missing table. Assume the worst.
+    except apsw.SQLError:
         return True, True
     collisions = collisions_in(insert.code)
     required = [name for (name,) in _query(connection, _REQUIRED_COLUMNS, table) if name != automatic]
