@@ -29,7 +29,10 @@ from .standard import StandardCache, awaited
 from .statements import ADD, EXTEND, RELEASE, RENEW, Asked
 
 POLLERS = 4
-"""However many wait for one lock in a process, together they try it only as often as this many would."""
+"""All waiters for one lock in a process together try it at most as often as this many waiters would.
+
+With more waiters, each sleeps longer between its attempts.
+"""
 
 _waiters: WeakValueDictionary[tuple[str, str], set[object]] = WeakValueDictionary()
 os.register_at_fork(after_in_child=_waiters.clear)

@@ -20,7 +20,10 @@ ROW = 100
 
 
 class Limits(NamedTuple):
-    """The most entries and bytes of a space. With too many entries, 1/``share`` of them are evicted, or all for 0."""
+    """The limits of a space: its most ``entries``, and its most bytes (``size``).
+
+    If there are too many entries, 1/``share`` of them are evicted. A ``share`` of 0 evicts all.
+    """
 
     entries: float
     size: int
@@ -29,7 +32,10 @@ class Limits(NamedTuple):
 
 @dataclass(slots=True)
 class _Room:
-    """The entries and bytes that may be written before the next check of the size."""
+    """The entries and bytes that may be written before the next check of the size.
+
+    ``until`` is the ``uptime()``, in milliseconds, at which that check is due anyway.
+    """
 
     entries: float = 0
     size: float = 0
@@ -74,7 +80,12 @@ class Maintenance:
     def _oldest(
         self, staying: tuple[str, int], limits: Limits, count: int, over: float, size: float, *, written: int
     ) -> dict[str, int]:
-        """Return the keys to evict, with their sizes. ``over`` is the number of entries above the limit."""
+        """Return the keys to evict, with their sizes in bytes.
+
+        ``count`` is the present number of entries. After the write, which adds ``written`` bytes, the space would
+        have ``over`` entries too many, and ``size`` bytes. ``staying`` has the parameters that select its unexpired
+        entries.
+        """
         number = 0
         if over > 0:
             number = int(max(count // limits.share, min(over, count))) if limits.share else count

@@ -1,11 +1,17 @@
 """Causal order: a process that sees a cache write also sees its author's earlier commits to the site's database.
 
-The two are separate clusters, so a machine may apply "delete the key" before "update the row". A current read waits
-for the row anyway, but a weaker one could fill the cache with the old row. To prevent that, each write raises a
-*mark*: the position of the author's database. A process that has read the cache reaches the mark before it next reads
-that database. If it cannot, it refuses to fill the keys that it has missed.
+The cache and the site's database are separate clusters, so a machine may apply their writes in another order:
 
-A mark that the database does not have shows that the database was replaced. The cache is then emptied.
+1. Machine A updates a row, and then deletes the row's key from the cache.
+2. Machine B has applied the deletion, but not yet the update.
+3. A request on B misses the key, reads the old row, and stores that in the cache.
+
+A current read would wait for the update in step 3, but a weaker read does not. So each cache write raises a *mark*:
+the position that the author's database has reached. A process that has read the cache waits until its node has
+reached the mark, before it next reads that database. If the wait fails, the process refuses to fill the keys that it
+has missed.
+
+If the database's history does not include the mark, the database was replaced. The cache is then emptied.
 """
 
 from __future__ import annotations
@@ -34,8 +40,9 @@ _missed: ContextVar[frozenset[Marks]] = ContextVar("django_raftsqlite.cache.miss
 class Marks:
     """This process's access to the marks in one cache database.
 
-    Any thread may use the object; a race only repeats a check. Each read of the cache assigns a new object to
-    ``seen``, which is the only cost of a hit. ``stale_reads`` counts the reads of the site that missed a mark.
+    Any thread may use the object; a race only repeats a check. Each access to the cache assigns a new object to
+    ``seen``, by which :meth:`before_read` knows that it must check the mark again. A hit costs nothing else.
+    ``stale_reads`` counts the reads of the site's database that went ahead without having reached a mark.
     """
 
     def __init__(self, alias: str, store: Store) -> None:
@@ -47,7 +54,7 @@ class Marks:
         self._checked: dict[str, object] = {}
         self._reached: dict[str, Position] = {}
         self._obsolete: dict[str, tuple[Position, int]] = {}
-        self._behind: dict[str, int] = {}  # until when no read waits
+        self._behind: dict[str, int] = {}  # by alias: the uptime() in milliseconds until which no read waits
 
     # ---- writers
 
@@ -83,7 +90,8 @@ class Marks:
         if (self._checked.get(alias) is seen and not unconfirmed) or self._site(alias) is None:
             return
         if unconfirmed:
-            # The key may be missing here for an older reason, while its latest deletion is still on its way.
+            # This node of the cache may lack the key only because it lags, and so also lack the key's latest deletion
+            # and its mark. So the cache catches up first.
             _missed.set(_missed.get() - {self})
             try:
                 self._store.await_current(CATCH_UP_SECONDS)
@@ -96,7 +104,10 @@ class Marks:
             self.stale_reads += 1
 
     def _catch_up(self, alias: str) -> bool:
-        """Return whether this machine's node of a database includes the mark."""
+        """Wait for this machine's node of the database ``alias`` to reach the mark. Return False if it stays behind.
+
+        If the database was replaced and never reaches the mark, the cache is emptied instead.
+        """
         site = self._site(alias)
         mark = self._mark(alias)
         if site is not None and mark is not None and mark != self._reached.get(alias):

@@ -97,7 +97,7 @@ class ProcessCache:
                 del self._computing[space, key]
                 done.set()
         else:
-            # That thread may need what this one's transaction has locked.
+            # A caller within a transaction does not wait: the computing thread may need one of its locks.
             if whose != thread and not any(each.in_atomic_block for each in connections.all(initialized_only=True)):
                 other.wait(MAX_WAIT_SECONDS)
             yield
@@ -136,5 +136,6 @@ class ProcessCache:
         if not self.store.look(HAS_ORIGIN, ()):
             answers = self.store.execute([(ADD_ORIGIN, ())])
             self.store.await_current()
-            if not self.store.look(HAS_ORIGIN, ()):  # or else the error says that another process was first
+            # if the column exists, an error only means that another process has added it first
+            if not self.store.look(HAS_ORIGIN, ()):
                 require_results(answers)

@@ -22,7 +22,11 @@ _errors: ContextVar[list[Exception] | None] = ContextVar("django_raftsqlite.cach
 
 
 class SessionKeys(NamedTuple):
-    """The key prefixes of all sessions, and of those whose ``set`` only ever changes an existing session."""
+    """The key prefixes of sessions. ``every`` covers all sessions.
+
+    ``created_by_add`` covers the sessions that their engine creates with ``add()``. For those, ``set()`` only ever
+    changes an existing session.
+    """
 
     every: tuple[str, ...]
     created_by_add: tuple[str, ...]

@@ -63,8 +63,9 @@ class Kept(NamedTuple):
 class StandardCache(BaseCache):
     """All methods of BaseCache. Django makes one object for each thread or task.
 
-    Each public method runs within one of :mod:`~.failures`. The ``return`` after that block gives the result of an
-    ignored error. Private methods raise the driver's exceptions.
+    Each public method does its work in a ``with`` block of :mod:`~.failures`, which may hide an error. The ``return``
+    after that block gives the result for that case. Private methods raise the driver's exceptions. A ``key`` is what
+    the caller passes, and a ``name`` is the result of ``make_key()``.
     """
 
     def __init__(self, location: str, params: dict[str, Any]) -> None:
@@ -215,7 +216,8 @@ class StandardCache(BaseCache):
 
     def _set_missing(self, key: Any, name: str, value: Any, timeout: Any, version: int | None) -> Any:
         """Store a value unless the key has one, and return the value that it then has."""
-        # After a deletion, another request may have filled the key from the rows before this transaction.
+        # If this transaction has deleted the key, another request may have filled it since, from rows that lack the
+        # transaction's changes. That value is overwritten.
         is_deleted = any(name in deletions for deletions in self._deletions(create=False))
         while not self._fill(SET if is_deleted else SET_MISSING, {key: value}, timeout, version):
             if (stored := process_cache(self._alias).get(self._space, name)) is not None:
@@ -223,7 +225,10 @@ class StandardCache(BaseCache):
         return value
 
     def _fill(self, sql: str, data: Mapping[Any, Any], timeout: Any, version: int | None) -> bool:
-        """As :meth:`_put`, but refuse a value that may come from rows which had changed before its key was missed."""
+        """As :meth:`_put`, but raise Unavailable if a value may have been computed from outdated rows.
+
+        That is so if ``Marks.stale_reads`` has grown since the caller missed the value's key.
+        """
         stale_reads = process_cache(self._alias).marks.stale_reads
         for key in data:
             if self._misses.pop(self.make_key(key, version=version), stale_reads) != stale_reads:
@@ -376,7 +381,7 @@ class StandardCache(BaseCache):
     # ---- shared helpers
 
     def _write(self, statements: list[Asked], *keys: Any) -> list[Result]:
-        """Commit statements that write these keys, and return the results. The last ones belong to the statements."""
+        """Commit statements that write these keys. The last results belong to them; those of the marks come first."""
         local = process_cache(self._alias)
         done = local.write(statements)
         local.store.wrote(session=any(map(self._is_session, keys)))

@@ -18,11 +18,17 @@ Asked = tuple[str, tuple[Any, ...]]
 
 
 class Origin(IntEnum):
-    """The call that made an entry, from a cached value to a mutex. A live entry keeps it through later writes."""
+    """The kind of call that created an entry. The higher the origin, the more likely the entry is a mutex.
+
+    An entry keeps its origin through later writes, until it expires or is deleted.
+    """
 
     SET = 0
     ADD_AFTER_MISS = 1
-    """Either of the two. This is also the origin of all that releases before 0.11.0 write."""
+    """An ``add()`` after the caller has missed the key, which may store a cached value or take a mutex.
+
+    This is also the origin of all that releases before 0.11.0 write.
+    """
     ADD = 2
 
 

@@ -22,8 +22,9 @@ from .statements import ENTRIES, Asked
 class Store:
     """The storage of the cache's table. The defaults are those of a store without a node.
 
-    ``folder`` is the node's. ``alone``: no other machine shares the table. ``wall_clock``: entries expire by
-    `time.time()`, which a test may freeze or move in both directions. The methods raise PEP 249's exceptions.
+    ``folder`` is the node's folder. ``alone`` means that no other machine shares the table. ``wall_clock`` means that
+    entries expire by `time.time()`, which a test may freeze or move in both directions. The methods raise PEP 249's
+    exceptions.
     """
 
     folder: Path | None = None

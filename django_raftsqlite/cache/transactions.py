@@ -1,7 +1,9 @@
-"""Deletions that are repeated when the caller's transaction has committed.
+"""Deletions from the cache that are repeated when the caller's transaction has committed.
 
-Until then, other requests can fill the keys from the old rows. But a deletion may also release a mutex, whose next
-holder must keep it. The repeated statement tells the two apart by the :class:`~.statements.Origin` of what it finds.
+Until the COMMIT, other requests can fill the deleted keys again from the old rows, and the repetition removes those
+values. But a deletion may also have released a mutex that was taken with ``add()``, and the repetition must not
+remove the entry of the next holder. It tells the two cases apart by the :class:`~.statements.Origin` of the entry
+that it finds.
 """
 
 from __future__ import annotations
@@ -21,9 +23,10 @@ from .statements import Asked, Origin, repeated_deletes, repeated_pattern
 class Deletions:
     """What one transaction has deleted from one cache. It belongs to the outbox of the transaction's connection.
 
-    ``_names`` has each deleted key, with the highest origin that the repetition removes. ``_patterns`` has each
-    pattern, with the keys that the transaction has stored since. ``_added`` are the keys that it has taken by
-    ``add()``. A key in ``_names`` follows that rule, even if a pattern matches it.
+    - ``_names`` maps each deleted key to the highest origin that the repetition removes. That limit applies even if a
+      deleted pattern matches the key too.
+    - ``_patterns`` maps each deleted pattern to the keys that the transaction has stored since, which are spared.
+    - ``_added`` has the keys that the transaction has taken with ``add()``.
     """
 
     def __init__(self, node: Gateway, space: str, write: Callable[[list[Asked]], object]) -> None:
@@ -54,7 +57,8 @@ class Deletions:
 
     def note_pattern(self, glob: str, failures: Failures, *, had_mutex: bool) -> None:
         """Record a deleted pattern. It ``had_mutex`` if a plain ``add()`` had made any of its entries."""
-        if had_mutex:  # their keys may be too many to keep
+        # The mutexes' keys may be too many to record, so the patterns spare every entry of a plain add().
+        if had_mutex:
             self._highest_in_patterns = Origin.ADD_AFTER_MISS
         self._patterns[glob] = set()
         self.note_deleted({name: None for name in self._added if apsw.strglob(glob, name) == 0}, failures)

@@ -63,7 +63,7 @@ def copy_of(node: Gateway, query: Mapping[str, str], allowed: AllowedTables) -> 
 
 
 def _leave_out_ours(connection: SQLiteConnection) -> None:
-    # One file; and nothing of what is dropped is to be found in its free pages.
+    # Without a WAL, the copy is a single file. secure_delete keeps the dropped data out of its free pages.
     connection.pragma("journal_mode", "delete")
     connection.pragma("secure_delete", 1)
     drop_our_parts(connection)
@@ -114,7 +114,7 @@ def load_file(alias: str, node: Gateway, begun: bytes, rest: Stream, backups: Pa
 
 
 def _refuse_reused_names(alias: str, node: Gateway, path: Path) -> None:
-    """Raise Refused if a row of the file may lead to another's upload."""
+    """Raise Refused if a row in the file names an upload whose name may belong to another upload by now."""
     with closing(node.file.open_other(path, writable=False)) as rows:
         try:
             is_doubtful = any(reused_names(storage, rows, inf) for storage in storages_of(alias))

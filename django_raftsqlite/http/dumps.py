@@ -70,7 +70,8 @@ def dump(
 def _require_allowed(schema: Schema, tables: list[str]) -> None:
     excluded = schema.excluded() if schema.allowed.limited else {}
     for name in map(folded, tables):
-        if name in excluded and not name.startswith("sqlite_"):  # of those, it has only rows about the others
+        # SQLite's own tables may stay: the dump has only their rows about the wanted tables.
+        if name in excluded and not name.startswith("sqlite_"):
             raise not_allowed(excluded[name])
 
 
@@ -109,7 +110,11 @@ def _name_of_rowid(connection: SQLiteConnection, name: str, described: list[Any]
 
 
 def _rows(connection: SQLiteConnection, name: str, *, rowids: bool, kind: str = "") -> Iterator[str]:
-    """Yield an INSERT for each row. It names the rowid if SQLite would choose another, or for a ``kind``."""
+    """Yield an INSERT for each row. ``kind`` is the module of a virtual table.
+
+    If the table has ``rowids``, an INSERT names the rowid where SQLite would choose another one, and always in a
+    virtual table.
+    """
     table = quoted(name)
     described: Any = connection.execute("SELECT name, pk, hidden FROM pragma_table_xinfo(?)", (name,)).fetchall()
     columns = [quoted(column) for column, _, hidden in described if not hidden]

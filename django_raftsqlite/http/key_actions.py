@@ -1,7 +1,8 @@
-"""The triggers that the actions of foreign keys fire, as far as they use tables that a client may not use.
+"""Finds the writes that reach forbidden tables through a foreign key's action, such as ON DELETE CASCADE.
 
-The client's model cannot show them, because an action may pass through tables that the model lacks. These rules
-follow the database's own schema, whatever a request changes. So they hold even if one of its changes fails.
+An action changes a child table, whose triggers may use a table that the client may not use. The client's model cannot
+show that, because an action may pass through tables that the model lacks. So these rules are derived from the
+database's own schema, and ignore a request's schema changes. They then hold even if one of those changes fails.
 """
 
 from __future__ import annotations
@@ -63,7 +64,8 @@ def reactions_of(model: SQLiteConnection, table: str, triggers: Collection[str])
             fired |= names
             found[table, event] = Reaction({each for within in changes if within for each in changes[within]})
     if not fired.issuperset(triggers) and all(each.forbidden is None for each in found.values()):
-        # Such as UPDATE OF a column that a client could add.
+        # None of the three statements fires some trigger, such as one for UPDATE OF a column that a client could
+        # still add. Its effect is unknown, so the table counts as forbidden.
         return {(table, event): Reaction(forbidden=table) for event in EVENTS}
     return found
 
@@ -81,10 +83,11 @@ def read_actions(connection: SQLiteConnection) -> frozenset[tuple[Change, Change
 
 
 class KeyActions(NamedTuple):
-    """What leads to excluded tables. Each value is the name of such a table.
+    """The changes and tables that lead to a table which the client may not use. Each value names such a table.
 
-    ``refused`` has the changes that get there by an action. ``involved`` has all tables that lie on a way there, even
-    without an action. A new foreign key or another name for one of them would open a way that ``refused`` lacks.
+    ``refused`` has the changes that lead there through a foreign key's action. ``involved`` has all tables on a path
+    there, even on one without an action. A new foreign key or a new name for one of those tables would open a path
+    that ``refused`` lacks.
     """
 
     refused: Mapping[Change, str]

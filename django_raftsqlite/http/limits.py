@@ -16,7 +16,7 @@ MOST_LOADED = 16 * 1024 * MIB
 MOST_STATEMENTS = 100_000
 """Statements of one request."""
 MOST_LISTS = 2_000_000
-"""Lists and objects in the JSON of a request: each takes more memory than its brackets."""
+"""The most lists and objects in the JSON of a request. Once parsed, each takes far more memory than its text."""
 MOST_ROWS = 500_000
 """Rows that the statements of one request may return together."""
 MOST_ANSWER = 64 * MIB
@@ -34,7 +34,7 @@ MAX_READ_SECONDS = 30.0
 MAX_WAIT_SECONDS = 60.0
 """The longest wait for the cluster that a client may ask for."""
 SLOWEST = MIB // 2
-"""Bytes of statements for which a write gets one more second, in addition to the timeout."""
+"""In bytes per second. Without a client's own timeout, a request gets one more second for each SLOWEST bytes."""
 LONGEST_KEY = 255
 """Characters of an Idempotency-Key."""
 
@@ -99,7 +99,11 @@ def time_limit(asked: float | None) -> float:
 
 
 class Room:
-    """A request's remaining budget of rows and bytes. JSON may be 1.5 times as large, since BLOBs grow in it."""
+    """A request's remaining budget of rows and bytes.
+
+    The budget for the encoded JSON is 1.5 times that for the values, since BLOBs grow when they are encoded.
+    ``of_writes`` selects the smaller budget for rows that writes return.
+    """
 
     def __init__(self, *, of_writes: bool = False) -> None:
         self._most_rows = self._rows = MOST_ROWS

@@ -22,7 +22,7 @@ from .workers import Allowed, in_worker
 
 
 class Planned(NamedTuple):
-    """A statement, its values, and the seconds that it may take. It is only checked unless it is ``rehearsed``."""
+    """A statement, its values, and the seconds that it may take. Unless ``rehearsed``, it is checked but not run."""
 
     sql: str
     values: Any
@@ -48,7 +48,7 @@ def rehearse(
         except OverLimit as error:
             if len(found) in fatal:
                 raise
-            fatal[len(found)] = error  # it has ended the worker's task
+            fatal[len(found)] = error  # this statement has ended the worker's task, so the next attempt skips it
 
 
 def _rehearse(
@@ -61,7 +61,10 @@ def _rehearse(
     room: Room,
     foreign_keys: bool,
 ) -> Iterator[Checked | Allowed]:
-    """Yield an answer for each statement. The ``fatal`` ones have ended an earlier attempt, and are left out."""
+    """Yield an answer for each statement. ``fatal`` has, by position, those that ended an earlier attempt.
+
+    Such a statement does not run again, and its answer is its error.
+    """
     with ExitStack() as stack:
         guard = stack.enter_context(closing(Guard(file, allowed)))
         overlay = None
@@ -79,7 +82,7 @@ def _rehearse(
             if overlay is not None and each.rehearsed and checked.refusal is None:
                 checked = checked._replace(refusal=_run(overlay, each, options, room))
             yield checked
-        yield Allowed(time_limit(None))  # for undoing them
+        yield Allowed(time_limit(None))  # the time for undoing the statements
 
 
 def _run(overlay: SQLiteConnection, planned: Planned, options: Options, room: Room) -> OverLimit | None:

@@ -62,8 +62,8 @@ class Repeatable:
             )
         # Not the newest entry's time: in a quiet cluster, that may be more than a day ago.
         now = self.node.log_time(writes=True)
-        # Before a restore, log time may have been another one. So all answers stay for the first day of a lineage,
-        # whose beginning is in the row without a key.
+        # A restore may bring answers whose times come from another log time. So no answer is deleted during the first
+        # day of a lineage. The row with an empty user and key records when the lineage was first seen.
         first = ("", "", self.node.position().lineage)
         found = connection.execute(f"SELECT time FROM {ANSWERS} WHERE (user, key, asked) = (?, ?, ?)", first)
         if (since := found.fetchone()) is None:

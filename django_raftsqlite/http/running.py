@@ -70,8 +70,8 @@ def _limited(connection: Connection, seconds: float) -> Iterator[None]:
 class RequestRunner:
     """Runs the statements of one request, which has ``size`` bytes.
 
-    ``numbers`` are those of all requests of this process. The client may use only the ``allowed`` tables, and may
-    not change the ``cached`` ones.
+    ``numbers`` is shared by all requests of this process. The client may use only the ``allowed`` tables, and may not
+    change the ``cached`` ones.
     """
 
     def __init__(
@@ -131,7 +131,8 @@ class RequestRunner:
         ``rehearsed`` are only checked.
         """
         refusals = list(self._checked(units, together=True, rehearsed=rehearsed, foreign_keys=foreign_keys))
-        # A limit counts only after ``before``: a repeated request gets its first answer, whatever it needs now.
+        # An exceeded limit is raised only after ``before``. A repeated request then gets its stored answer, even if
+        # its statements would exceed a limit by now.
         refused = next((each for each in refusals if each and not isinstance(each, OverLimit)), None)
         if refused is not None:
             return [StatementOutcome(refused, 0.0, reads=False)]
@@ -233,7 +234,11 @@ class RequestRunner:
     def _checked(
         self, units: Sequence[Unit], *, together: bool, rehearsed: bool = False, foreign_keys: bool = True
     ) -> Iterator[Refused | None]:
-        """Yield why each unit may not run, or None. Unless they run ``together``, reads run in a worker anyway."""
+        """Yield for each unit why it may not run, or None.
+
+        Reads are rehearsed only if they run ``together`` with the writes. Otherwise their real run is in a worker,
+        under the same limits.
+        """
         planned = [
             Planned(
                 part,
@@ -307,7 +312,7 @@ class RequestRunner:
         return told
 
     def _run_alike(self, some: Sequence[tuple[Unit, Refused | None]], *, transacts: bool) -> list[StatementOutcome]:
-        """Run consecutive units that take the same way. One that is refused or ``transacts`` comes alone."""
+        """Run one group of ``_run_each``. A unit that is refused or ``transacts`` is alone in its group."""
         first, refusal = some[0]
         if refusal is not None:
             return [StatementOutcome(refusal, 0.0, first.reads)]

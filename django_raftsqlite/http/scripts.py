@@ -1,7 +1,7 @@
-"""Turns a script for `/db/load` into one transaction that has the effect that it has in the `sqlite3` shell.
+"""Turns a script for `/db/load` into one transaction with the same effect as the script has in the `sqlite3` shell.
 
-The statements keep their order. Only those that control the shell's connection are taken out, and a script whose
-effect would change by that is refused.
+The statements keep their order. Only those that control the shell's connection, such as BEGIN, are taken out. If that
+would change the script's effect, the script is refused.
 """
 
 from __future__ import annotations
@@ -129,7 +129,7 @@ def _run_and_dump(file: DatabaseFile, path: Path, script: list[str], seconds: fl
             for sql in script:
                 scratch.execute(sql, can_cache=False).fetchall()
             if scratch.in_transaction:
-                yield script  # which is refused for that
+                yield script  # the script lacks its COMMIT, so _as_one_transaction() refuses it
                 return
         yield Allowed(seconds)
         # Only a new connection sees the virtual tables.

@@ -72,10 +72,16 @@ _READ_PRAGMAS: Final = pragmas.STATE.keys() | pragmas.HARMLESS - {"shrink_memory
 class Rules:
     """SQLite's authorizer for one statement (https://sqlite.org/c3ref/set_authorizer.html).
 
-    ``refusal`` describes a forbidden action, or is None. A client that is ``limited`` to some tables may do less. If
-    the text of a ``write`` is given, the package's own triggers may do anything. SQLite reports a common table
-    expression as it reports a trigger, so the text must use no such name. ``changes`` has what the statement and its
-    triggers do to tables, and ``altered`` the table of an ALTER TABLE.
+    ``limited`` says that the client may use only some tables, which forbids further actions. ``write`` is the SQL of
+    a write. If it is given, the package's own triggers may do anything, unless that SQL contains one of the package's
+    prefixes. The reason is that SQLite reports a common table expression just as it reports a trigger, so a client
+    could pose as such a trigger.
+
+    The object collects three results:
+
+    - ``refusal`` describes the first forbidden action, or is None.
+    - ``changes`` has what the statement and its triggers do to tables.
+    - ``altered`` has the table of an ALTER TABLE.
     """
 
     def __init__(self, *, limited: bool = False, write: str | None = None) -> None:
@@ -150,9 +156,11 @@ def _fault(action: int, first: str, second: str | None, schema: str | None) -> s
 def _fault_if_limited(action: int, name: str) -> str | None:
     if action == apsw.SQLITE_PRAGMA and name in ROW_PRAGMAS:
         return str(needs_permission(f"PRAGMA {name}"))
-    if action == apsw.SQLITE_CREATE_TRIGGER:  # it also runs in the site's own writes, which nothing checks
+    # A trigger would also run in the site's own writes, which nothing checks.
+    if action == apsw.SQLITE_CREATE_TRIGGER:
         return str(needs_permission("CREATE TRIGGER"))
-    if action == apsw.SQLITE_DROP_TRIGGER:  # if that failed in the database, the model would lack a trigger that runs
+    # If the DROP succeeded on the model but failed in the database, the model would lack a trigger that still runs.
+    if action == apsw.SQLITE_DROP_TRIGGER:
         return str(needs_permission(f"dropping the trigger {name}"))
     return None
 
@@ -173,7 +181,11 @@ def check_text(sql: str) -> None:
 
 
 class Checked(NamedTuple):
-    """``refusal``: why a statement may not run. ``known``: SQLite could prepare it with the present schema."""
+    """The result of checking a statement.
+
+    ``refusal`` says why the statement may not run, or is None. ``known`` is False if SQLite could not prepare the
+    statement with the present schema.
+    """
 
     refusal: Refused | None
     known: bool = True
@@ -252,7 +264,11 @@ def _execute(connection: SQLiteConnection, sql: str, rules: Rules, *, runs: bool
 
 
 def _unprepared(model: Model, sql: str, error: apsw.Error) -> Checked:
-    """Judge a statement that fails on the model. It may succeed on a newer schema, and use any table there."""
+    """Judge a statement that fails on the model.
+
+    The statement may still succeed on a newer schema, and use any table there. So a limited client's statement is
+    refused.
+    """
     used = missing_names(error)
     used += [name for token in tokens(sql) if (name := folded(token.name)).startswith(OURS)]
     try:

@@ -1,4 +1,4 @@
-"""Who may use the API: the users in a file of rqlite's format, and no other site's page in a visitor's browser."""
+"""Authenticates the users in a file of rqlite's format, and refuses requests from other sites' web pages."""
 
 from __future__ import annotations
 
@@ -57,7 +57,10 @@ REMEMBERED_SECONDS = 60.0
 AT_ONCE = 2
 """The most password hashes that are computed at the same time."""
 MOST_CHECKS = 4
-"""The most running or waiting password checks while wrong passwords arrive, so that other threads stay free."""
+"""The most password checks that may run or wait while a wrong password is remembered.
+
+Further checks are refused, so that a flood of wrong passwords leaves threads free for other requests.
+"""
 MAX_TURN_SECONDS = 10.0
 
 
@@ -80,7 +83,12 @@ class User:
 
 @dataclass(slots=True)
 class _Check:
-    """A password check that all requests with that password share. Only the creating thread writes to it."""
+    """A password check, shared by all requests with the same name and password. Only the creating thread writes to
+    it.
+
+    ``right`` is the result, or None while there is none. ``until`` is the monotonic time at which the check is
+    forgotten.
+    """
 
     right: bool | None = None
     until: float = math.inf
@@ -88,7 +96,7 @@ class _Check:
 
 
 class Users:
-    """The users in a file, which is read again when it has changed. Any thread."""
+    """The users in a file, which is read again when it has changed. Any thread may use the object."""
 
     def __init__(self, path: Path) -> None:
         """Raises UsersFault."""
@@ -170,7 +178,8 @@ class Users:
             return checks.setdefault(mark, _Check()), True
 
     def _renew(self) -> None:
-        # By content: an editor may empty and fill the file within one tick of the file system's clock.
+        # Compare the content, not the modification time: an editor may empty and fill the file within one tick of the
+        # file system's clock.
         with self._mutex:
             try:
                 content = _read(self._path)

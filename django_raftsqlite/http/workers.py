@@ -50,7 +50,10 @@ T = TypeVar("T")
 IDLE_SECONDS = 60.0
 """Seconds after which a worker without a task ends."""
 MOST_LEFT = MOST_MEMORY // 8
-"""Bytes of garbage and free heap that tasks may leave before their worker ends. A task's limit comes on top."""
+"""The bytes of garbage and free heap that earlier tasks may leave in a worker. With more, the worker ends.
+
+Each task may use MOST_MEMORY in addition to what the worker has when the task begins.
+"""
 
 # Fields of statm: see proc(5).
 _RESIDENT = 1
@@ -59,7 +62,7 @@ _DATA = 5
 
 @dataclass(frozen=True, slots=True)
 class Allowed:
-    """An item of a task that starts its timer anew. It is not passed on to the caller."""
+    """An item by which a task restarts its timer with a limit of ``seconds``. It is not passed on to the caller."""
 
     seconds: float
 
@@ -124,9 +127,10 @@ def in_worker(
     *args: P.args,
     **kwargs: P.kwargs,
 ) -> Iterator[T]:
-    """Yield the items of a task. Any thread may call this, and reads to the end or closes the iterator.
+    """Run a task in a worker, and yield its items.
 
-    Raises OverLimit, the task's Refused, and Unavailable if the node must not be read or no worker is free in time.
+    Any thread may call this. The caller must read to the end or close the iterator. Raises OverLimit, the task's
+    Refused, and Unavailable if the node must not be read or no worker is free in time.
     """
     turns = _turns
     taken: list[bool] = []
@@ -227,7 +231,7 @@ def serve(descriptor: int) -> None:
 
 
 def _size(field: int) -> int:
-    """Return a size of the process in bytes, or 0: only Linux tells it in this way, and enforces the limit."""
+    """Return a ``field`` of statm in bytes. Return 0 outside Linux, where no limit of memory is set."""
     with suppress(OSError):
         return int(Path("/proc/self/statm").read_text(encoding="ascii").split()[field]) * resource.getpagesize()
     return 0

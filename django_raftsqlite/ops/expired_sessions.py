@@ -14,7 +14,10 @@ from django.utils import timezone
 from ..backend.gateway.connections import has_node
 
 BATCH_ROWS: Final = 1500
-"""The sessions that one transaction deletes. That takes less time than locking 1,000 rows one by one."""
+"""The most sessions that one transaction deletes.
+
+It exceeds 1,000, so that the DELETE is a large statement. That takes less time than locking 1,000 rows one by one.
+"""
 
 
 @cache
@@ -30,7 +33,8 @@ def _in_batches(clear_at_once: Callable[[Any], None]) -> Callable[[Any], None]:
         model = store.get_model_class()
         alias = router.db_for_write(model)
         expired = model.objects.using(alias).filter(expire_date__lt=timezone.now())
-        if has_node(connections[alias]) and type(expired).delete is QuerySet.delete:  # another may only mark the rows
+        # A queryset with its own delete() may only mark the rows, and the batches would then never end.
+        if has_node(connections[alias]) and type(expired).delete is QuerySet.delete:
             while _delete_batch(expired):
                 pass
         else:

@@ -1,6 +1,7 @@
-"""Helpers for the staff's pages on the cluster, which say what to do if there is no leader.
+"""Helpers for the staff's pages on the cluster, which give advice if there is no leader.
 
-They read their user at the site's own level, so a machine that is cut off lets in nobody who has been dismissed.
+The pages read the logged-in user at the site's own read level. So a machine that is cut off from the cluster does not
+admit a user whose access was revoked meanwhile.
 """
 
 from __future__ import annotations

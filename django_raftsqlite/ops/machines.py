@@ -1,4 +1,8 @@
-"""Adds or removes a machine, or makes it the leader, in a cluster and its following clusters."""
+"""Adds or removes a machine, or makes it the leader, in all of a project's clusters that share their machines.
+
+A *following* cluster runs on the machines of the *first* cluster, with shifted ports. In this module, ``follower``
+means such a cluster, and not a member that is not the leader.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ POLL = 0.05
 
 
 def follower_address(alias: str, address: str) -> str:
-    """Return the address in the follower ``alias`` of a machine of its first cluster. Raises OperationalError."""
+    """Translate an address in the first cluster to the following cluster ``alias``. Raises OperationalError."""
     try:
         return shifted(address, port_offset(alias))
     except ValueError as error:
@@ -31,8 +35,9 @@ def change_machine(
 ) -> Iterator[str]:
     """Do "add", "remove" or "transfer" in all clusters, and yield what was done in each. Raises OperationalError.
 
-    ``nodes`` has the first cluster first, and ``address`` is the machine's in that cluster. All clusters are checked
-    before one is changed. What already holds is skipped, so that an interrupted change finishes when it is repeated.
+    ``nodes`` begins with the first cluster, and ``address`` is the machine's address in that cluster. All clusters
+    are checked before any is changed. A cluster that has the change already is skipped, so that an interrupted change
+    finishes when it is repeated.
     """
     first, *followers = nodes
     if not followers:
@@ -60,14 +65,16 @@ def change_machine(
             rest = f". The change was made in {changed}: run the command again to finish" if number else ""
             raise OperationalError(f"{alias}: {error}{rest}") from error
         yield f"{alias}: {done}"
-        # The followers go to the machine that the first cluster has chosen.
+        # A transfer without an address lets the first cluster choose its leader. The other clusters then get the same
+        # machine as theirs.
         address = address or nodes[first].status()["leader"] or ""
 
 
 def _skip(followers: list[str], first: NodeStatus, verb: str, address: str) -> Iterator[str]:
-    """Say that these followers are left out. Raises OperationalError if their data could leave with a machine.
+    """Yield a message for each of these following clusters, which have not started on this machine.
 
-    A machine that is down can always be removed, since a new follower may be waiting for it.
+    Raises OperationalError at the removal of another, reachable machine, since that machine may have the only copy of
+    such a cluster's data. A machine that is down can always be removed, because a new cluster may be waiting for it.
     """
     for alias in followers:
         if verb == "remove" and any(

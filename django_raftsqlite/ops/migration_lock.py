@@ -36,14 +36,17 @@ POLL_SECONDS = 1.0
 
 
 class Turn(NamedTuple):
-    """A caller's turn to migrate. If the lock is not ``held`` for want of a leader, ``no_leader`` says why."""
+    """A caller's turn to migrate. ``held`` is the lock. Without a leader it is None, and ``no_leader`` says why."""
 
     held: Held | None = None
     no_leader: str | None = None
 
 
 _turns: ContextVar[Mapping[str, Turn]] = ContextVar("turns", default=MappingProxyType({}))
-"""The caller's turns by alias. A migration or a receiver of its signals may migrate again."""
+"""The turns that the caller has, by alias.
+
+A migration, or a receiver of its signals, may call ``migrate`` again. That inner call uses the same turn.
+"""
 
 
 @cache
@@ -113,7 +116,7 @@ def _needs_lock(connection: Any) -> bool:
 
 
 def _begins_run(connection: Any) -> bool:
-    """Return whether to take the lock for a whole run. In a transaction, that waits until there is work to do."""
+    """Return whether to take the lock for a whole run. Within a transaction, only each single migration takes it."""
     return _needs_lock(connection) and not connection.in_atomic_block and connection.alias not in _turns.get()
 
 
@@ -121,7 +124,11 @@ def _begins_run(connection: Any) -> bool:
 def _turn(
     connection: Any, wait: float = WAIT_SECONDS, say_waiting: Callable[[], None] = lambda: None
 ) -> Iterator[Turn]:
-    """Hold the lock, unless the caller does already. Without a leader, the block may still find nothing to do."""
+    """Hold the lock, unless the caller does already.
+
+    Without a leader, the block runs without the lock and with local reads. So a ``migrate`` that has nothing to do
+    succeeds, and :func:`_one_migration` refuses any other.
+    """
     alias = connection.alias
     turns = _turns.get()
     with ExitStack() as stack:
@@ -133,10 +140,10 @@ def _turn(
 
 
 def _take_lock(stack: ExitStack, connection: Any, wait: float, say_waiting: Callable[[], None]) -> Turn:
-    """Hold the lock until ``stack`` ends.
+    """Take the lock, and hold it until ``stack`` ends. ``wait`` is in seconds.
 
-    It asks repeatedly instead of queueing, to notice if the quorum is lost: the other machines' nodes may have been
-    hosted by their own ``migrate``.
+    This function asks repeatedly instead of queueing, so that it notices a loss of the quorum. The quorum can be lost
+    during the wait if another machine's ``migrate`` was the host of that machine's node, and has ended.
     """
     deadline = monotonic() + wait
     has_waited = False
@@ -207,7 +214,10 @@ def _reporting_last(executor: Any) -> Iterator[None]:
 
 
 def _refuse_repetition(executor: Any, migration: Any, *, forwards: bool) -> None:
-    """Raise OperationalError if the migration was run since the executor made its plan, which needs no lock."""
+    """Raise OperationalError if the migration has run since the executor made its plan.
+
+    That can happen because an executor may make its plan before it has the lock.
+    """
     keys = {*map(tuple, migration.replaces)} or {(migration.app_label, migration.name)}
     planned = set(executor.loader.applied_migrations)
     recorded = set(executor.recorder.applied_migrations())

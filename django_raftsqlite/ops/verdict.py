@@ -32,7 +32,10 @@ __all__ = [
 
 FULL_BYTES = 2**20
 LOW_ROOM_BYTES = 2**30
-"""A member is full with less room than the first figure, and low with less than this or a quarter of its disk."""
+"""The bytes of room below which a member's disk is reported as filling up, or a quarter of the disk if that is less.
+
+With less room than FULL_BYTES, the disk counts as full.
+"""
 
 OLD_READER = 60.0
 LARGE_WAL = 64 * 1024 * 1024

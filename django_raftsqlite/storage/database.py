@@ -20,9 +20,9 @@ from ..backend.gateway.connections import django_errors, has_node, in_tests
 from ..core.common.clock import monotonic
 
 COPIES = 4
-"""A node writes each byte this often: to its log, to a temporary file, to the WAL and to the database."""
+"""How many times a node writes each byte: to its log, to a temporary file, to the WAL and to the database."""
 REPORT_SECONDS = 0.5
-"""How long the members' reports of their free space are reused."""
+"""The seconds for which the members' reports of their free space are reused."""
 
 
 class NoRoom(OperationalError):

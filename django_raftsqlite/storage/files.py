@@ -23,7 +23,7 @@ from .store import CHUNK, Entry, FileChanged, Store
 logger = logging.getLogger("django_raftsqlite.storage")
 
 APPEND_SECONDS = 60
-"""How long an append is repeated while others keep changing the file."""
+"""The seconds for which an append is retried while others keep changing the file."""
 _KINDS = {"r", "r+", "w", "w+", "a", "a+", "x", "x+"}
 
 
@@ -62,10 +62,11 @@ class Reader(io.RawIOBase):
 
 
 class Draft(io.BufferedRandom):
-    """A temporary copy of the file ``base``, which is saved when it is closed. ``kind`` is "r", "w", "a" or "x".
+    """A temporary copy of the stored file ``base``, which is saved when it is closed.
 
-    Only "w" replaces whatever has the name by then. Otherwise the name must still belong to ``base``, or to no file
-    if that is None. If it does not, "a" appends to the present file, and the others raise.
+    ``kind`` is the first letter of the mode. It decides what happens if somebody has changed, created or deleted the
+    stored file meanwhile: "w" replaces the present file, "a" appends to it, "r" raises FileChanged, and "x" raises
+    FileExistsError.
     """
 
     def __init__(self, store: Store, name: str, kind: str, base: Entry | None) -> None:
@@ -101,7 +102,7 @@ class Draft(io.BufferedRandom):
         base = self._base
         size = self.seek(0, io.SEEK_END)
         kept = 0 if base is None else base.size
-        # The content decides, because libraries such as Pillow write past this object, to its descriptor.
+        # Compare the content instead of tracking write(): libraries such as Pillow write directly to the descriptor.
         intact = base is None or (size >= kept and self._sha256(kept) == base.sha256)
         if base is not None and intact and size == kept:
             return

@@ -1,7 +1,8 @@
 """Finds the file that had a name at a past moment, and gives names back after a restore of the site.
 
-A file has its name from ``modified`` until it is deleted. A file that was brought back did not have its name in
-between, and a table of such gaps keeps later restores exact. The files' cluster itself is never rewound.
+A file has its name from ``modified`` until it is deleted. If a restore brings a deleted file back, the file did not
+have its name between the deletion and that restore. The table GAPS records such periods, so that later restores stay
+exact. The cluster that holds the files is never rewound.
 """
 
 from __future__ import annotations
@@ -49,6 +50,9 @@ class Version(NamedTuple):
 
 
 @dataclass(slots=True)
+# The result of :meth:`History.restore`, as lists of names.
+# ``revived`` names have their earlier file again, ``displaced`` names were taken from a later file, and the earlier
+# file of a ``missing`` name is gone.
 class Outcome:
     """The names that were given back, those that a later file lost, and those of which no file is left."""
 
@@ -84,7 +88,8 @@ class History:
 
         gap_since = {each: self._gap_since.get(each.entry.id, inf) for each in versions}
         near = [each for each in versions if gap_since[each] > self._moment and distance(each) <= slack]
-        # An import keeps a file's old time. So of several, the first to lose the name afterwards is the one.
+        # An import keeps a file's old modification time, so several files may seem to have had the name at the
+        # moment. The right one is the first that lost the name afterwards.
         return min(near, key=lambda each: (distance(each), min(gap_since[each], each.deleted)), default=None)
 
     def restore(self, named: Iterable[str]) -> Outcome:
@@ -182,7 +187,8 @@ def reused_names(storage: GroupStorage, rows: SQLiteConnection, written: float) 
 def _columns_in_copy(database: str, rows: SQLiteConnection) -> set[tuple[str, str]]:
     """Return the tables and columns in which a copy may name the files in ``database``.
 
-    If the copy lacks a field's column, that may have had another name then: any that no model has today.
+    If the copy lacks a file field's column, that column may have been renamed since. Then every column of the copy
+    that no model has today counts too.
     """
     stored: Any = rows.execute(_STORED_COLUMNS).fetchall()
     present = {(folded(table), folded(column)) for table, column in stored}

@@ -134,7 +134,7 @@ class Store:
     # ---- reading
 
     def find(self, name: str, *, ask_leader: bool = True) -> Entry | None:
-        """Return the file with this name. A file that this node lacks may be on its way, so the leader decides."""
+        """Return the file with this name. With ``ask_leader``, a node that lacks it catches up and looks again."""
         self._sweep_if_due()
         rows = self._rows(f"{_STORED} AND name = ?", name)
         if not rows and ask_leader:
@@ -251,7 +251,8 @@ class Store:
         for _ in range(NAMES_TRIED):
             now = time.time()
             replace: list[Asked] = [] if rename else [(_DELETE, (now, self.keep_deleted, name))]
-            if replaces is not None:  # the first statement provides a row to fail on, should the sweep have taken it
+            # If the sweep has removed the replaced file's row, _GROW creates one, so that _SUPERSEDE fails the batch.
+            if replaces is not None:
                 replace = [(_GROW, (replaces.id, 0, now, now)), (_SUPERSEDE, (now, self.keep_deleted, replaces.id))]
             finish = (_FINISH, (entry.size, name, entry.sha256, entry.modified, entry.id))
             try:
@@ -276,7 +277,11 @@ class Store:
         )
 
     def _was_stored(self, file: int) -> bool:
-        """Return whether a write with an unknown outcome stored the file. A further write makes the outcome final."""
+        """Return whether a write with an unknown outcome has stored the file.
+
+        A further write first kills the file unless it is stored. After that, the doubtful write can no longer store
+        it.
+        """
         with suppress(OperationalError):
             self._write([(_KILL, (file, float("inf")))])
             return bool(self._rows("SELECT 1 FROM raftsqlite_files WHERE id = ? AND name IS NOT NULL", file))
@@ -288,7 +293,10 @@ class Store:
         self._sweep_if_due()
 
     def undelete(self, since: float) -> Iterator[tuple[str, bool]]:
-        """Bring back the first file of each name that was deleted since a Unix time. Yield each name and success."""
+        """For each name, bring back the first file that was deleted since the Unix time ``since``.
+
+        Yield each name, and whether its file came back.
+        """
         self.database.catch_up()
         for file, name, _ in self._rows(
             "SELECT id, name, min(changed) FROM raftsqlite_files"

@@ -34,5 +34,4 @@ backup of the later archive B is from 12:00. A restore to 11:00 then goes as fol
    B belongs to the same database as A, which may have had writes that A never received. In these two cases, a time
    within A, such as 9:30, can still be restored.
 3. Otherwise B belongs to a new database that was not written to until 11:00, and the end of A is restored.
-  only notices an archive that ends before the newest backup, and records no result.
 """

@@ -26,7 +26,7 @@ from .places import Place, PlaceError
 logger = logging.getLogger("django_raftsqlite.backups")
 
 UPLOAD_SECONDS = 2.0
-"""Seconds that an upload may take, on top of the archive's two intervals."""
+"""The seconds allowed for an upload. :func:`upload_seconds` adds two of the archive's intervals."""
 POLL_SECONDS = 0.5
 
 _BEGINNINGS = frozenset({ItemKind.BEGIN_ARCHIVE, ItemKind.LINEAGE})
@@ -38,7 +38,7 @@ class UnusableObject(Exception):
 
 
 class Content(NamedTuple):
-    """A segment's entries, and the beginning of the leader's digest after each, as far as that is known."""
+    """A segment's entries. ``digests`` maps a log index to a prefix of the leader's digest after it, if recorded."""
 
     entries: list[LogEntry]
     digests: dict[int, str]
@@ -46,10 +46,13 @@ class Content(NamedTuple):
 
 @dataclass(slots=True)
 class Summary:
-    """What a segment tells about its log. ``clocks`` has each entry's time in milliseconds, or 0.
+    """What the planner and the replay need to know of a segment.
 
-    ``aborts`` are keyed by their own index. ``begins`` means that its first entry begins the archive, and
-    ``continues`` names the archive that was left for this one.
+    - ``clocks`` has each entry's time in milliseconds, or 0 if the entry has none.
+    - ``aborts`` has the records that abort a request, by the log index of the record.
+    - ``first_write`` is the log index of the first entry with a write, if any.
+    - ``begins`` means that the segment's first entry begins the archive.
+    - ``continues`` names the archive that the database has left for this one, if the segment records that.
     """
 
     clocks: array[int] = field(default_factory=lambda: array("q"))
@@ -134,6 +137,8 @@ class End(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
+# Finds the end of the log that begins in ``archive``, from its newest segments and without a whole catalogue.
+# ``left`` is as for :class:`~.ownership.Owner`. The methods raise UnusableKey and PlaceError.
 class Tail:
     """The newest segments of the log that begins in an ``archive``. Watching them needs no whole catalogue.
 
@@ -146,7 +151,7 @@ class Tail:
     key: KeyFile = NO_KEY
 
     def end(self, *, intact: bool = False) -> End:
-        """Return where the log, or only its ``intact`` part, ends. That is at 0 if it has no segment."""
+        """Return where the log ends, or index 0 if it has no segment. ``intact`` skips unusable last segments."""
         left = self.left.get(self.archive)
         if left is not None and (end := Tail(self.place, left.next, self.left, self.key).end(intact=intact)).last:
             return end

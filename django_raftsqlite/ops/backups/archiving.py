@@ -1,4 +1,4 @@
-"""Gives a node's archive its storage, and the work that only the backups can do for it."""
+"""Builds the settings of a node's archive: its storage, and the functions of ``ops/`` that the node calls."""
 
 from __future__ import annotations
 

@@ -19,10 +19,10 @@ from .places import Place, PlaceError
 
 
 class Segment(NamedTuple):
-    """A segment, whose ``name`` has its range of the log.
+    """A file of an archive, with consecutive log entries. ``name`` has their range of log indexes.
 
-    ``archive`` is its lineage, in hexadecimal. ``site`` is the origin of the backups that name this archive, if any
-    does. ``key`` is the public key that was marked last before it, if any.
+    ``archive`` is the archive's name, in hexadecimal. ``site`` is the origin of the backups that name this archive,
+    or None if no backup does. ``key`` is the public key of the archive's last mark at or before the segment, if any.
     """
 
     archive: str
@@ -76,7 +76,10 @@ class Catalogue:
 
 
 def read_catalogue(place: Place, archive: Place | None, files: Sequence[Found] | None = None) -> Catalogue:
-    """List the backups in ``place``, unless these are the ``files``, and the segments. Raises PlaceError."""
+    """List the backups in ``place`` and the segments in ``archive``. Raises PlaceError.
+
+    A caller that has listed the backups already passes them as ``files``.
+    """
     files = find_backups(place) if files is None else files
     if archive is None:
         return Catalogue(files)

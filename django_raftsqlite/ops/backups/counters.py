@@ -12,9 +12,9 @@ from ...core.sqlite.tables import load_state
 
 
 class Counters:
-    """The highest id of each table, beginning with those that are ``known``. It belongs to one thread.
+    """The highest id that each table has had in a replay, starting from the ``known`` ids.
 
-    ``former_names`` has the earlier names of each table that was renamed.
+    ``former_names`` maps each renamed table to its earlier names. One thread owns the object.
     """
 
     def __init__(self, known: Mapping[str, int]) -> None:
@@ -30,7 +30,9 @@ class Counters:
         found: Any = connection.execute("SELECT name, rowid FROM sqlite_sequence") if counters else ()
         rows = {name: row for name, row in found if name in counters}
         source = connection, load_state(connection).lineage
-        if source == self._source:  # a load, or the next replay, renames nothing
+        # Renames show only between two states of the same replay and lineage. After a load, or in the next replay,
+        # other names belong to other tables.
+        if source == self._source:
             for former in self._rows.keys() - rows.keys():
                 for name in self._successors(former, rows):
                     self.former_names.setdefault(name, set()).update({former, *self.former_names.get(former, ())})
@@ -38,7 +40,11 @@ class Counters:
         self._rows = rows
 
     def _successors(self, former: str, rows: Mapping[str, int]) -> list[str]:
-        """Return the names that a table may have now. It keeps its row, unless the same transaction rebuilds it."""
+        """Return the names that the vanished table ``former`` may have now.
+
+        ``rows`` has each table's rowid in sqlite_sequence. A renamed table keeps that rowid, unless the same
+        transaction also rebuilds it. If no new name has the rowid, all new names are returned.
+        """
         new = [name for name in rows if name not in self._rows]
         return [name for name in new if rows[name] == self._rows[former]] or new
 

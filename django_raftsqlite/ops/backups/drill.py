@@ -113,7 +113,10 @@ class Drill:
             )
 
     def _present(self, newest: Manifest) -> tuple[str, State | None]:
-        """Return the archive in which the backup's log ends, and the state of its database if that is here."""
+        """Return the archive in which the backup's log ends, and the state of this machine's database file.
+
+        The state is None if the backup belongs to another database than this machine's.
+        """
         owner = self.owner
         name = None if newest.archive is None else last_of(newest.archive, owner.left)
         here = owner.whose(newest) is OwnerDescription.OWN or name == owner.archive
@@ -125,13 +128,16 @@ class Drill:
         return name, _state_of(self.config.name) if here else None
 
     def _previous(self, newest: Manifest, manifests: list[Manifest]) -> Manifest | None:
-        """Return the owner's last backup before the newest one, if the archive leads from there."""
+        """Return the owner's last backup before ``newest`` in the same archive, unless an edit lies between them."""
         own = self.owner.restorable(manifests)
         earlier = [each for each in own if each.archive == newest.archive and each.index < newest.index]
         return earlier[-1] if earlier and earlier[-1].index >= max(newest.edits, default=0) else None
 
     def _compare(self, earlier: Manifest, newest: Manifest, folder: Path) -> None:
-        """Check that the archive leads from one backup to the next. Only few entries may follow the newest one."""
+        """Check that replaying the archive from the backup ``earlier`` gives the state of ``newest``.
+
+        Restoring the newest state alone would test little of the archive, since few entries may follow ``newest``.
+        """
         try:
             reached, _ = self._restore(earlier, newest.index, folder)
         except RestoreFailed as error:

@@ -1,4 +1,4 @@
-"""The storages that must not keep backups, because visitors could download them, or they die with the cluster."""
+"""Finds storages that are unfit for backups: visitors could download from them, or they are lost with the cluster."""
 
 from __future__ import annotations
 

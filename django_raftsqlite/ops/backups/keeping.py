@@ -86,7 +86,8 @@ def _examine(place: Place, name: str, names: Collection[str]) -> Found:
 def doubtful_files(found: Iterable[Found], owner: Owner) -> list[Found]:
     """Return the finished backups that cannot be used, unless their names show that they are not the owner's.
 
-    A database that has taken no backup of its own knows none by its id.
+    A default name has the beginning of the backup's id. If no file has one of the owner's ids, the names exclude
+    nothing, and all such backups are returned.
     """
     found = list(found)
     has_own = any(is_named_by(each.name, owner) for each in found)
@@ -99,7 +100,11 @@ def doubtful_files(found: Iterable[Found], owner: Owner) -> list[Found]:
 
 
 def _oldest_first(manifests: list[Manifest]) -> list[Manifest]:
-    """Sort backups by time, and those of one log by their place in it: a clock may be wrong, or a member behind."""
+    """Sort backups by time, but those of the same log by term and index.
+
+    The times alone could mislead: a clock may be wrong, or a member that lags may take a later backup of an older
+    state.
+    """
     logs: dict[str, list[Manifest]] = {}
     log_of = {each: logs.setdefault(each.archive or each.database or each.file, []) for each in manifests}
     for each in sorted(manifests, key=lambda each: (each.term, each.index, each.moment)):

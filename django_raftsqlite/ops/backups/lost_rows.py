@@ -24,6 +24,11 @@ def _closure(rows: Iterable[Row], step: Callable[[Row], Iterable[Row]]) -> Rows:
 
 
 @cache
+# Return what the deletion of a foreign key's target does to the referring row.
+# - CASCADE: the row is deleted too.
+# - SET: ``on_delete`` gives the reference another value.
+# - PROTECT: the row cannot exist without its target, because the database has a constraint.
+# - NOTHING: the row may keep a reference to the missing target.
 def _rule(key: Any) -> str:
     """Return what the deletion of a foreign key's target does to the row: CASCADE, SET, PROTECT or NOTHING."""
     name = getattr(key.remote_field.on_delete, "__name__", "").upper()
@@ -38,13 +43,15 @@ def _rule(key: Any) -> str:
 
 
 class LostRows:
-    """The difference between some ``named`` rows of the past and the live database.
+    """What must change in the live database to bring back some ``named`` rows of the past state.
 
-    - ``missing`` has the rows to insert. ``needed`` has those of them that come back only because others need them.
-    - ``changed`` has the named rows that exist with other values.
+    - ``missing`` has the rows to insert.
+    - ``needed`` has those missing rows that come back only because other rows need them.
+    - ``changed`` has the named rows that still exist, but with other values.
     - ``left_out`` has the deleted rows that were not asked for, and the rows that stay deleted with them.
     - ``cleared`` has the references of named or missing rows that ``on_delete`` replaces, as their target is gone.
-    - ``relinked`` has the references of live rows that get their target back, and ``replaced`` those that do not.
+    - ``relinked`` has the references of live rows to a missing row that are NULL now. They get their target back.
+    - ``replaced`` has such references that have another target now. They keep that target.
     """
 
     def __init__(self, past: Past, named: Iterable[Row]) -> None:
@@ -64,7 +71,8 @@ class LostRows:
 
     def _deleted_with(self, asked: Rows) -> Rows:
         """Return the rows that were asked for, and the missing rows that their deletion took along."""
-        # An intact row is named for what is missing below it, as when it came back only because others needed it.
+        # A named row may exist unchanged, for example if an earlier run brought it back only because other rows
+        # needed it. Naming it then asks for the missing rows below it, which its deletion took along.
         intact = _closure([row for row in asked if row.live and row not in self.changed], self._below)
         return _closure([*asked, *(row for row in intact if row.live is None)], self._cascade)
 

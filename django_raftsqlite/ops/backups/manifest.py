@@ -21,16 +21,21 @@ class ManifestError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """A backup: ``file`` is the name of the data, beside the manifest.
+    """The description of a backup. ``lineage``, ``digest``, ``archive``, ``id`` and ``database`` are hexadecimal.
 
-    ``size`` and ``sha256`` are those of the file as it is kept, ``database_size`` and ``database_sha256`` those of
-    the SQLite file in it (``compression``: "gzip" or None). The database is as it was after the log entry ``index``
-    of ``term``; ``lineage``, ``digest`` and ``archive`` are hexadecimal, ``archive`` names the archive of the Raft
-    log, or is None where there was none. ``time`` is when it was read: ISO 8601, UTC. ``id`` names the backup, and
-    ``database`` names the database by the id of its first backup. Both are hexadecimal, and manifests of older
-    releases have neither. ``schedule`` is "nightly" if ``raft serve`` took the backup, and otherwise None. ``key``
-    is the public key for which the file was encrypted, after any compression, or None. ``edits`` has the
-    log index after each change that another program may have made, which the archive lacks.
+    - ``file`` is the name of the data file, which lies beside the manifest.
+    - ``time`` is when the database was read, in ISO 8601 and UTC.
+    - ``index`` and ``term`` are those of the last log entry that the backup includes.
+    - ``archive`` names the archive of the Raft log, or is None if there was none.
+    - ``size`` (in bytes) and ``sha256`` describe the stored file, and ``database_size`` and ``database_sha256`` the
+      SQLite file in it.
+    - ``compression`` is "gzip" or None.
+    - ``id`` names the backup, and ``database`` names the database by the first id that it recorded. Manifests of
+      older releases have neither.
+    - ``schedule`` is "nightly" if ``raft serve`` took the backup, and otherwise None.
+    - ``key`` is the public key for which the file was encrypted, after any compression, or None.
+    - ``edits`` has the log index after each change that another program may have made. The archive lacks such
+      changes.
     """
 
     file: str

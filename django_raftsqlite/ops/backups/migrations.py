@@ -11,7 +11,10 @@ from django.db.migrations.recorder import MigrationRecorder
 from ...core.common.authorship import is_djangos
 
 _HARMLESS = ("AddField", "CreateModel", "Index", "Constraint", "Together", "Options", "Managers", "Comment")
-"""How the names of Django's operations end that change no stored value. The database checks new constraints."""
+"""The endings of the class names of Django's migration operations that change no stored value.
+
+A new constraint counts as harmless, because the database checks it when a row comes back.
+"""
 
 
 def migrations_between(past: str, live: str) -> tuple[list[str], dict[tuple[str, str], Any]]:

@@ -19,7 +19,7 @@ from .ownership import Owner, OwnerDescription
 from .places import Place, PlaceError
 
 SAMPLES = 256
-"""How many of the segments that 0.9.0 wrote, without marks of their keys, are tried."""
+"""The most segments that are sampled among those without a mark of their key, as 0.9.0 wrote them."""
 
 
 class Locked(NamedTuple):
@@ -33,10 +33,10 @@ class Locked(NamedTuple):
 def find_locked(
     catalogue: Catalogue, place: Place, key: KeyFile, owner: Owner, samples: int = SAMPLES
 ) -> list[Locked]:
-    """Return what ``key`` cannot open in a place. Raises PlaceError.
+    """Return the backups and segments in a place that ``key`` cannot open. Raises PlaceError.
 
-    The files of the owner's predecessors count, but not those that surely belong to a site that has taken backups
-    beside it.
+    The files of the databases that the owner has replaced are included. The files of a neighbour are not: that is
+    another database which has taken a backup here since the owner's first.
     """
     try:
         key = key.loaded()
@@ -98,9 +98,11 @@ def _described(series: Sequence[Segment]) -> str:
 def _series(
     place: Place, segments: Sequence[Segment], is_wanted: Callable[[bytes], bool], most: int
 ) -> Iterator[Sequence[Segment]]:
-    """Yield each series of segments whose headers are wanted.
+    """Yield each series of consecutive segments whose headers satisfy ``is_wanted``.
 
-    There may be 100,000. So try those at the ends and around each change of key, and search between two that differ.
+    An archive may have 100,000 segments, so only some are read: the first and the last, those on both sides of each
+    change of key, and about ``most`` of those before the first mark. Where two neighbouring samples differ, a binary
+    search finds the boundary.
     """
 
     @cache

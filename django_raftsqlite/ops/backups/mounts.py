@@ -50,7 +50,8 @@ def require_mounted(config: NodeConfig, place: ArchiveStore) -> None:
 def _require_declared_mounts(config: NodeConfig, place: ArchiveStore, directory: Path) -> None:
     """Raise PlaceError if the directory lies below a declared mount point that is not mounted.
 
-    One that is above the database too says nothing about the backups: a container may have its image's table.
+    A mount point that is also above the database is ignored. It says nothing about the backups, since a container may
+    have the fstab of its image.
     """
     above = _with_parents(directory) - _with_parents(config.folder)
     for point, source in _declared():
@@ -83,7 +84,7 @@ class _Mount(NamedTuple):
 
 
 def _is_mounted(point: Path) -> bool:
-    """Return whether something else than the bare directory is there. Only the kernel's table shows a bind mount.
+    """Return whether something is mounted at ``point``. A bind mount may show only in the kernel's table.
 
     A directory that is bound onto itself does not count. systemd does that for each of a unit's ReadWritePaths.
     """

@@ -37,7 +37,10 @@ _PRIVATE_ACLS = {
     "bucketOwnerRead",
     "bucketOwnerFullControl",
 }
-"""The ACLs that are sent. Others are left out, not replaced, because a bucket without ACLs may refuse any."""
+"""The ACLs that are sent with an upload. Any other ACL is left out.
+
+It is not replaced by a private one, because a bucket without ACLs may refuse every ACL.
+"""
 _FOR_VISITORS = re.compile(r"cache_?control|expires|content_?encoding", re.IGNORECASE)
 
 

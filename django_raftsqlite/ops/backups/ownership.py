@@ -35,14 +35,18 @@ from ...core.sqlite.tables import (
 from .manifest import Manifest
 
 _SOURCE = b"source".hex()
-"""The source is recorded as the id of a backup that does not exist, which every release can store: these six bytes,
-two that count such records, and the source's :attr:`~.manifest.Manifest.origin`."""
+"""The prefix of the id by which a database records its source.
+
+The record has the form of a backup's id, which every release can store. Its 16 bytes are these six, two that number
+the database's sources, and the eight of the source's :attr:`~.manifest.Manifest.origin`.
+"""
 
 
 class Left(NamedTuple):
-    """An archive that was left to a copy of the database: up to the log index ``last`` it is the database's own.
+    """Where a database has left an archive to a copy of itself.
 
-    The database continues in another archive (hexadecimal).
+    The archive's entries up to the log index ``last`` are the database's own, and later ones are the copy's. The
+    database continues in the archive ``next`` (hexadecimal).
     """
 
     last: int
@@ -67,12 +71,15 @@ class OwnerDescription(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """The records that the database ``alias`` has of its backups.
+    """The records that the database ``alias`` has of its backups. All ids and names of archives are hexadecimal.
 
-    These are their ids, its own id in them, and the current archive of its log, all hexadecimal. ``left`` has the
-    archives that it left to a copy of itself. ``empty`` means that it has no tables except the package's own.
-    ``restored`` means that its content came from a file, by a restore or a load. ``without_aborts`` has the
-    log indexes that this machine has applied since the last abort.
+    - ``database`` is the database's id, as its manifests have it.
+    - ``backups`` has the ids of its backups, and the records of its sources.
+    - ``archive`` names the current archive of its log.
+    - ``empty`` means that it has no tables except the package's own.
+    - ``left`` has the archives that it has left to a copy of itself, by name.
+    - ``restored`` means that its content came from a file, by a restore or a load.
+    - ``without_aborts`` has the log indexes that this machine has applied since the last abort.
     """
 
     alias: str
@@ -104,7 +111,8 @@ class Owner:
     def removable(self, manifests: Iterable[Manifest]) -> list[Manifest]:
         """Return the backups that belong to this database alone.
 
-        If a copy of it keeps backups in the same place, those from before the copy was made may be the copy's, too.
+        If a copy of the database keeps backups in the same place, both may need the backups from before the copy was
+        made. So backups with a lower log index than all of the copy's are left out.
         """
         manifests = self._oldest_first(manifests)
         copies = [each.index for each in manifests if self.whose(each) is OwnerDescription.COPY]
@@ -161,7 +169,9 @@ def record_source(config: NodeConfig, owner: Owner, manifest: Manifest, timeout:
     if owner.is_source(manifest):
         return
     node = open_node(config)
-    if owner.database is None:  # the first id names the database, and two replacements must have different names
+    # A database's first recorded id becomes the id of the database. A random one is recorded first, so that two
+    # replacements of the same source get different ids.
+    if owner.database is None:
         node.claim_backup(os.urandom(16), timeout=timeout)
     node.claim_backup(bytes.fromhex(f"{_SOURCE}{len(owner.sources):04x}{manifest.origin}"), timeout=timeout)
 

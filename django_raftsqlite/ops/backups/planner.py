@@ -1,7 +1,8 @@
-"""The planner, which says what restores a moment. The restore, the pruning, the drill and the status all ask it.
+"""The planner chooses the backup and the log segments that restore a given moment.
 
-It reads nothing and knows no clock. Its answers depend only on the catalogue, on the database's own records, and, for
-a time, on the summaries of some segments.
+The restore, the pruning, the drill and the status all use it. It reads no file and no clock itself. Its answers
+depend only on the catalogue, on the database's own records, and, if the target is a time, on the summaries of some
+segments.
 """
 
 from __future__ import annotations
@@ -60,10 +61,11 @@ class Piece(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Log:
-    """The entries of a ``database`` in which an index has one meaning. It ends in the archive ``name``.
+    """One sequence of a ``database``'s log entries, in which no log index is used twice.
 
-    ``backups`` and ``pieces`` are in the order of their indexes. ``edits`` has the first index after each change of
-    the database that did not pass through the log.
+    A log spans several archives if the database has left an archive to a copy of itself. ``name`` is the last of
+    these archives. ``backups`` and ``pieces`` are sorted by log index. An *edit* is a change of the database that did
+    not pass through the log, so that no replay repeats it. ``edits`` has the first log index after each edit.
     """
 
     name: str
@@ -114,7 +116,7 @@ class History:
         return Log(name, database, backups, pieces, frozenset(edits))
 
     def _pieces(self, archive: str) -> Iterator[Piece]:
-        """Yield the database's own entries in an archive. Behind the index at which it left, they are a copy's."""
+        """Yield the database's own entries in an archive. If it has left the archive, later entries are a copy's."""
         own = self.left[archive].last if archive in self.left else inf
         for segment in self.catalogue.segments.get(archive, ()):
             if segment.name.first <= own:
@@ -127,9 +129,9 @@ class History:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The state after the index ``last`` of a ``log`` is the backup ``base`` and the entries of ``steps``.
+    """How to restore the state after the index ``last``: fetch the backup ``base``, and replay ``steps`` on it.
 
-    ``complete`` is False if that is merely where the archive ends.
+    ``complete`` is False if ``last`` is merely where the ``log`` ends, and was not determined by the target.
     """
 
     log: Log
@@ -147,7 +149,8 @@ def plan(history: History, target: Target, summaries: Summaries = lambda _: None
     names = history.log_names()
     if not names:
         raise UnreachableTarget("no backup of this database has been taken since the archive was started: take one")
-    # A log that was restarted uses its indexes again, so only a time can mean an earlier one.
+    # A later log may use the indexes of an earlier one again. So an index always refers to the newest log, and the
+    # earlier logs are searched only for a time.
     for number, name in enumerate(names if target.time is not None else names[:1]):
         log = history.log(name)
         bases, last = _locate(log, target, summaries)
@@ -191,10 +194,11 @@ def needed(history: History) -> set[Segment]:
 
 
 def may_supersede(file: Found, backup: Manifest, owner: Owner) -> bool:
-    """Return whether a file that cannot be used may hold a later state than a backup, as far as its name tells.
+    """Return whether an unusable ``file`` may hold a later state than ``backup``, judging by the file's name.
 
-    No log follows the one that a database archives now. So there, its own files go by their indexes, whatever the
-    clocks said. Elsewhere, a later log may have used an index again, and a later date counts too.
+    The name has a log index and a date. If the file is the owner's, a higher index means a later state. If ``backup``
+    is the owner's too and belongs to the current log, the index alone decides, whatever the clocks said. In all other
+    cases a later log may have used an index again, so the file counts unless its date is earlier.
     """
     if is_named_by(file.name, owner):
         if (index_in_name(file.name) or 0) > backup.index:
@@ -209,7 +213,7 @@ def may_supersede(file: Found, backup: Manifest, owner: Owner) -> bool:
 
 
 def _route(history: History, log: Log, bases: Sequence[Manifest], last: int | None) -> Plan:
-    """Plan the way to an index, or else to the log's end, from the newest of the ``bases`` that can be used."""
+    """Plan a replay up to the index ``last``, or to the log's end if that is None, from the newest usable base."""
     problems = history.catalogue.problems
     usable = [each for each in bases if each not in problems]
     if not usable:
@@ -249,7 +253,10 @@ def _steps(history: History, log: Log, base: Manifest, last: float) -> list[Piec
 
 
 def _end_of(history: History, log: Log) -> int:
-    """Return the last index that a log is known to have had. A leader may have died amid its last upload."""
+    """Return the last index that a log is known to have had.
+
+    The entries of a damaged last segment do not count, because a leader may have died while uploading that segment.
+    """
     pieces = list(log.pieces)
     problem = history.catalogue.problems.get(pieces[-1].segment) if pieces else None
     begun = pieces.pop().first - 1 if problem is not None and problem.fault is Fault.DAMAGED else 0
@@ -285,7 +292,7 @@ def _locate(log: Log, target: Target, summaries: Summaries) -> tuple[list[Manife
 
 
 def _locate_time(log: Log, time: datetime, summaries: Summaries) -> tuple[list[Manifest], int | None]:
-    """Go by the entries' clocks. The backups' times only say where to begin reading."""
+    """Do :func:`_locate` for a time. The entries' clocks decide; the backups' times only say where to start."""
     backups = log.backups
     preceding = max((number for number, each in enumerate(backups) if each.moment <= time), default=0)
     for number in range(preceding, -1, -1):
@@ -341,14 +348,21 @@ class _Window:
                 return
 
     def backups_until(self, last: int | None) -> list[Manifest]:
-        """Return the backups up to the time, and up to an index. What the archive lacks has only a backup's time."""
+        """Return the backups that precede the time, and whose index is at most ``last``, if that is given.
+
+        A backup precedes the time if an entry at or after its index does. Since the archive may lack such entries,
+        the backup's own time counts too.
+        """
         dated = [each for each in self._backups if each.index <= self.latest or each.moment <= self._time]
         return [each for each in dated if last is None or each.index <= last]
 
 
 @dataclass(slots=True)
 class _Run:
-    """Consecutive log entries whose timestamps are not later than the requested moment."""
+    """Consecutive log entries whose clocks are not later than the requested moment.
+
+    ``first`` and ``last`` are log indexes, and ``began`` and ``ended`` are those entries' clocks, in milliseconds.
+    """
 
     first: int
     last: int
@@ -363,10 +377,11 @@ class _Run:
 
 
 def find_index(dated: Iterable[tuple[int, int]], time: datetime) -> tuple[int, bool] | None:
-    """Return the last log index before ``time``, and whether the log continues behind it; None if all of it is later.
+    """Return the last log index up to ``time``, and whether a later entry follows. Return None if all are later.
 
-    Clocks of leaders may be wrong. If entries with an earlier time follow later ones, nobody can know which of them
-    are meant: raises UnreachableTarget.
+    ``dated`` has the index and the clock of each entry. A leader's clock may be wrong, so that an entry up to
+    ``time`` follows a later one. Suppose that the entries 1, 2 and 3 are dated 9:00, 11:00 and 9:30. Then 10:00 may
+    mean the state after entry 1 or after entry 3, and UnreachableTarget is raised.
     """
     runs: list[_Run] = []
     passed = None
@@ -400,11 +415,15 @@ def find_index(dated: Iterable[tuple[int, int]], time: datetime) -> tuple[int, b
 
 
 def _check_later(history: History, log: Log, later: Iterable[str], time: datetime, summaries: Summaries) -> None:
-    """Raise UnreachableTarget unless ``log``, and no ``later`` one, had the database's state at ``time``."""
+    """Raise UnreachableTarget if the database's state at ``time`` may be in one of the ``later`` logs.
+
+    The docstring of this package has an example.
+    """
     limit = clock_of(time)
     others = [each for each in map(history.log, later) if each.name != log.name]
     unwritten = [_is_unwritten(each, limit, summaries, is_new=each.database != log.database) for each in others]
-    # A database that went on in another log may have had writes that this one's archive never got.
+    # The end of ``log`` may stand for a later time only if all later logs belong to other databases. If the same
+    # database went on in another log, it may have had writes that the archive of ``log`` never received.
     if all(unwritten) and all(each.database != log.database for each in others):
         return
     ended = _last_clock(log, summaries)
@@ -417,9 +436,10 @@ def _check_later(history: History, log: Log, later: Iterable[str], time: datetim
 
 
 def _is_unwritten(log: Log, limit: int, summaries: Summaries, *, is_new: bool = False) -> bool | None:
-    """Return whether nothing was written from a log's beginning until the clock ``limit``, if that shows.
+    """Return whether a log has no write from its beginning until the clock ``limit``, in milliseconds.
 
-    Unless its database ``is_new``, an edit or a recovery has begun the log, and counts as a write.
+    Return None if a missing or unusable segment leaves that open. ``is_new`` says that the log belongs to a new
+    database. Otherwise an edit or a recovery has begun the log, and so any entry with a clock counts as a write.
     """
     wanted = log.pieces[0].first if log.pieces else 0
     for number, piece in enumerate(log.pieces):
@@ -444,7 +464,10 @@ def _last_clock(log: Log, summaries: Summaries) -> int:
 
 
 def _hidden_logs(history: History, base: Manifest) -> dict[str, Found]:
-    """Return the archives that may follow that of ``base``, each with the doubtful file that may be its backup."""
+    """Return the archives that may hold a later log than that of ``base``, although no manifest names them.
+
+    Each archive maps to the doubtful file that may be its backup.
+    """
     catalogue = history.catalogue
     logs = set(history.log_names())
     if history.current in logs:

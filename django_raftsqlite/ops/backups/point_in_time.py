@@ -52,11 +52,11 @@ class Reached:
 
 @dataclass(frozen=True, slots=True)
 class Kept:
-    """What a moment is restored from: ``backups`` of one database, oldest first, in a ``place``, and its log's
-    archive.
+    """The sources of a restore: one database's ``backups`` in ``place``, oldest first, and its log in ``archive``.
 
     ``without_aborts`` has log indexes in the current archive that are known to hold no abort. ``files`` is the
-    content of the place, if that was listed. The other fields are as for :class:`~.planner.History`.
+    content of ``place``, if the caller has listed it. ``key`` decrypts the files. The other fields are as for
+    :class:`~.planner.History`.
     """
 
     place: Place
@@ -105,7 +105,7 @@ def replay(
     told: set[Manifest] = set()
     if target.time is not None:
         progress.say("reading the times of the log entries since the preceding backup")
-    while True:  # each further round knows of another unusable object
+    while True:  # a round is repeated only after it has added an unusable object to reader.problems
         chosen, aborts = _prepare(history, target, reader, kept.without_aborts)
         for each in chosen.log.backups:
             if each in reader.problems and each not in told and chosen.base.index <= each.index <= chosen.last:
@@ -120,7 +120,7 @@ def replay(
 
 
 def _locked_backups(kept: Kept) -> Iterator[tuple[Manifest, Problem]]:
-    """Yield the backups whose key is missing, which shows without reading them."""
+    """Yield the backups whose key is missing. The manifests name the keys, so no data file is read."""
     for each in kept.backups:
         try:
             if each.key is not None:
@@ -180,7 +180,7 @@ def _fetch_base(kept: Kept, base: Manifest, path: Path, progress: Progress, read
 
 
 def read_entries(log: Log, steps: Iterable[Piece], reader: SegmentReader) -> Iterator[tuple[LogEntry, str]]:
-    """Yield the entries of the steps, each with the beginning of the cluster's digest after it, or with "".
+    """Yield each entry of the steps, with a prefix of the cluster's digest after it, or "" if none is recorded.
 
     The digest is that of a backup at this index, or else the one that the leader wrote into the segment. Two leaders
     may have archived the same entries. If their segments differ, two databases have shared the archive, and

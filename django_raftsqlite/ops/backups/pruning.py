@@ -1,6 +1,6 @@
-"""Removes a database's oldest backups, and the segments that the planner needs for no other.
+"""Removes a database's oldest backups, and the segments that no remaining backup needs.
 
-Nothing goes unless it is understood, can be read, and is this database's alone.
+A file is removed only if it is understood, can be read, and belongs to this database alone.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ FIRST_SEGMENTS = 8
 class Pruning:
     """One pruning of the ``owner``'s files in a ``place``. Its methods raise PlaceError.
 
-    ``spared`` says what has stayed against the rule of retention, and why.
+    ``spared`` collects a message for each file that was kept as a precaution, with the reason.
     """
 
     place: Place
@@ -58,10 +58,10 @@ class Pruning:
         return gone
 
     def remove_segments(self, gone: Collection[str] = ()) -> int:
-        """Remove the segments that no backup needs, now that these are ``gone``. Return their number.
+        """Remove the segments that no backup needs, and return their number. ``gone`` names the removed backups.
 
-        An archive without a backup is left alone, since its first one may be under way. But a former archive goes
-        with its last backup.
+        An archive that has no backup is left alone, since its first backup may be under way. The exception is a
+        former archive whose last backup is in ``gone``: its segments are removed too.
         """
         backups = [each for each in self.catalogue.manifests if each.file not in gone]
         archives = self._own_archives(gone)
@@ -97,7 +97,10 @@ class Pruning:
         return kept
 
     def _until_first_time(self, archive: str) -> Iterator[Segment]:
-        """Yield an archive's first segments, whose time tells until when an earlier archive had the state."""
+        """Yield an archive's first segments, up to the first one that has an entry with a clock.
+
+        The planner needs that clock to know until when an earlier archive had the database's state.
+        """
         reader = SegmentReader(self.place, self.key)
         for segment in self.catalogue.segments.get(archive, ())[:FIRST_SEGMENTS]:
             yield segment

@@ -31,7 +31,10 @@ T = TypeVar("T")
 TIMEOUT_SECONDS = 600.0
 """The timeout for each step of a restore: sending one part of the file, or applying the whole file."""
 SPACE = 4
-"""The copies of the file that a member writes: parts in the log and the database, the assembled file, and the WAL."""
+"""How many copies of the file a member needs room for.
+
+They are the parts in the log, the parts in the database, the assembled file, and the WAL.
+"""
 _FAILURES = (UnfitFile, NoBackup, UnreachableTarget, UnusableKey, PlaceError, NoSpace, OSError, Error, apsw.Error)
 
 
@@ -59,7 +62,8 @@ class Ready:
             _check_space(node.status(), self.size)
             with borrowed(node.readers) as reader:
                 refuse_too_new_function(node, lambda: reader, definitions_in(self.path), self.config.timeout)
-            wait_for_archive(self.config)  # which must show that the former database's states have ended
+            # The archive must record this restore, to show that the states of the former database have ended.
+            wait_for_archive(self.config)
             with self.progress.step("sending the database to the cluster", self.size) as advance:
 
                 def sent(size: int) -> None:

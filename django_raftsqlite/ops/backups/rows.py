@@ -40,7 +40,8 @@ class Row:
     def insert(self, using: str, added: Mapping[tuple[str, str], Any]) -> None:
         """Insert the stored values, without signals or conversions.
 
-        A newer column gets its default. That of its field in ``added``, as a migration had it, comes first.
+        A column that was added since the past state gets a default. ``added`` has the fields as the migrations added
+        them, by model label and field name. The default of such a field is preferred to the model's present one.
         """
         connection = connections[using]
         values = dict(self.values)
@@ -100,7 +101,8 @@ def opened(path: Path, using: str) -> Iterator[Past]:
 class Past:
     """Reads the rows of the open past state, and looks each up in the live database ``using``.
 
-    One row is always the same object. ``dropped`` names the columns of the rows that the live tables lack.
+    A row is always returned as the same :class:`Row` object, so rows compare by identity. ``dropped`` names the
+    columns of the past tables that the live tables lack, as "table.column".
     """
 
     def __init__(self, using: str) -> None:

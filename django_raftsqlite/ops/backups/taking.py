@@ -48,9 +48,13 @@ from .places import BLOCK, OpenStorage, Place, PlaceError, StoragePlace, blocks_
 logger = logging.getLogger("django_raftsqlite.backups")
 
 STORING = "storing-"
-"""The prefix of a note in the node's folder. Its name ends with a backup's, and it holds that backup's place."""
+"""The prefix of a note in the node's folder that marks a backup as being stored.
+
+The rest of the note's name is the backup's file name, and the note's content is the place. If the backup is
+interrupted, the note lets a later backup remove the unfinished file.
+"""
 RESERVE_BYTES = MAX_FLOOR_BYTES + 2 * BYTES_AT_ONCE
-"""The most disk space that a backup leaves to the node, which refuses writes below its floor."""
+"""The most bytes that a backup leaves free on the node's disk. The node refuses writes if too little is free."""
 
 
 class BackupFailed(Exception):
@@ -86,9 +90,10 @@ def take_backup(
 
 
 def take_for_another_program(alias: str, config: NodeConfig, place: Place, name: str) -> Manifest:
-    """Take a backup that is yet to reach its storage, and so is not reported as the last one. Raises BackupFailed.
+    """Take a backup that another program will move to its storage. It is not recorded as the node's last backup.
 
-    It has every acknowledged write, because the program could not say that it lacks some.
+    The node catches up first, because that program could not warn that acknowledged writes are missing. Raises
+    BackupFailed.
     """
     try:
         open_node(config).read_barrier(timeout=config.timeout)
@@ -98,9 +103,10 @@ def take_for_another_program(alias: str, config: NodeConfig, place: Place, name:
 
 
 def back_up_after_switch(config: NodeConfig, switched: int) -> None:
-    """Take a backup if the newest in the archive's storage precedes the switch of SQLite at the index ``switched``.
+    """Take a backup after the cluster has switched to another SQLite at the log index ``switched``.
 
-    It is of the same kind as that one, so that the same rule removes it. A database's first backup is left to others.
+    Nothing is done if the archive's storage has no backup of this database, or one from that index on. The new backup
+    gets the compression and the schedule of the newest one, so that the same rule of retention removes it.
     """
     assert config.archive is not None and isinstance(config.archive.open, OpenStorage)
     alias = config.archive.open.alias
@@ -326,7 +332,8 @@ class _BackupRun:
                     place.delete(manifest.file)
                 raise
         try:
-            require_mounted(self.config, place)  # which notes a directory that this backup has created
+            # The write may have created the directory, which this call then records.
+            require_mounted(self.config, place)
             with progress.step("verifying the stored backup", manifest.size) as advance:
                 check_kept(place, manifest.file, manifest.sha256, manifest.size, advance)
             place.write(manifest.file + SUFFIX, io.BytesIO(manifest.encode()), lambda _: None)
@@ -340,7 +347,10 @@ class _BackupRun:
 
 
 def wait_for_archive(config: NodeConfig) -> bool:
-    """Wait until the leader has started the archive, if any, which lacks all that came before. Return if it has."""
+    """Wait until the leader has started the archive, if one is configured. Return False after the timeout.
+
+    An archive lacks the log entries from before its start.
+    """
     node = open_node(config)
     deadline = monotonic() + config.timeout
     while config.archive and not ((archive := (status := node.status())["archive"]) and archive["name"]):

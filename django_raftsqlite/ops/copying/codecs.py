@@ -48,9 +48,10 @@ SEARCH_VECTOR = Codec(read=lambda _: "")
 
 
 def stored_type(field_type: str, column_type: str) -> str | None:
-    """Return the type whose form a field reads, or None if the field cannot read its column. All are PostgreSQL's.
+    """Return the type by which to convert a field's values, or None if the field cannot read its column.
 
-    The column decides if the field declares a type that is not known here, such as a domain.
+    The arguments and the result are types of PostgreSQL. The column's type decides if the field declares a type that
+    is not known here, such as a domain.
     """
     declared = _family(field_type)
     actual = _family(column_type)
@@ -135,7 +136,10 @@ def _read_interval(value: int | str) -> timedelta:
 
 
 def _store_json(text: str) -> str:
-    """Return Django's spelling, because an exact lookup on SQLite compares the text. A longer number stays."""
+    """Return JSON in Django's spelling, because an exact lookup on SQLite compares the text.
+
+    The text stays as it is if respelling would change a value, such as a number with more digits than a float has.
+    """
     spelled = json.dumps(json.loads(text))
     return spelled if spelled == text or _JSON.decode(spelled) == _JSON.decode(text) else text
 

@@ -14,7 +14,7 @@ from .tables import Table
 class Copy:
     """One copy between two open transactions. Its methods raise CopyFailed or a driver's error.
 
-    ``notes`` tells what was not copied exactly. ``written`` has each table of the target, with a checksum
+    ``notes`` has messages on what was not copied exactly. ``written`` has each table of the target, with a checksum
     of its stored rows.
     """
 

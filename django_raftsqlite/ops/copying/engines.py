@@ -58,7 +58,10 @@ WHERE attname = %s AND sequence IS NOT NULL AND attrelid IN (
     UNION SELECT refobjid FROM pg_depend JOIN pg_rewrite r ON (classid, objid) = (r.tableoid, r.oid) AND ev_class = t
 ) ORDER BY attrelid <> t LIMIT 1
 """
-"""A column's sequence, and whether others may use it too. A partition or a view has that of the table behind it."""
+"""Finds a column's sequence, and whether other tables may use it too.
+
+For a partition or a view, it finds the sequence of the underlying table.
+"""
 
 
 class CopyFailed(Exception):
@@ -66,11 +69,13 @@ class CopyFailed(Exception):
 
 
 class Sqlite:
-    """A connection of APSW or :mod:`sqlite3`. ``before_write`` may raise to stop the copy.
+    """One side of a copy, on a connection of APSW or :mod:`sqlite3`. ``before_write`` may raise to stop the copy.
 
-    ``tables`` has the column types of each table and each of the ``views``. ``generated`` has pairs of table and
-    column. ``derived`` names the virtual tables, and ``parts`` the tables that hold other tables' rows.
-    ``row_errors`` are the exceptions for which a single row is to blame.
+    - ``tables`` maps each table and each view to the types of its columns.
+    - ``views`` names the views, and ``derived`` the virtual tables.
+    - ``parts`` names the tables that hold other tables' rows, such as the shadow tables of a search index.
+    - ``generated`` has the generated columns, as pairs of table and column.
+    - ``row_errors`` are the exceptions that a single row can cause.
     """
 
     def __init__(
@@ -144,7 +149,10 @@ class Sqlite:
 
     @contextmanager
     def replacing(self, tables: Sequence[str]) -> Iterator[None]:
-        """Empty the tables, and check the foreign keys after the block. Only the triggers of virtual tables fire."""
+        """Empty the tables for the block to fill, and check the foreign keys afterwards.
+
+        Triggers are dropped for that time, except those that name a virtual table.
+        """
         triggers = self.run("SELECT name, sql FROM sqlite_master WHERE type = 'trigger' ORDER BY rowid")
         triggers = [(name, sql) for name, sql in triggers if self.derived.isdisjoint(re.findall(r"\w+", sql))]
         for name, _ in triggers:
@@ -227,7 +235,8 @@ class Postgresql:
         return f"SELECT {', '.join(values)} FROM {quoted(table)}"
 
     def read(self, table: str, columns: Sequence[str]) -> Iterator[Rows]:
-        # FETCH counts rows, not bytes. So each class of width has a cursor of its own.
+        # FETCH counts rows, not bytes. So the rows are divided into classes by their size, and each class has its own
+        # cursor, with as many rows in a batch as fit into BATCH_BYTES.
         types = self.tables[table]
         lengths = [
             f"coalesce(octet_length({quoted(each)}{'' if types[each] == 'bytea' else '::text'}), 0)"

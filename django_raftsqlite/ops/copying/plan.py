@@ -79,7 +79,8 @@ class Plan:
         columns = self._copied_columns(old, new, search)
         if names := ", ".join(sorted(search)):
             self.notes.append(f"Rebuild the search index in {label}. Columns not copied: {names}.")
-        # The key stands in for the source's value, which may be missing or NULL.
+        # A search column of the target is filled with empty text. The codec is not called for NULL, and the source's
+        # column may be NULL or missing. So the primary key's column is read in its place.
         key = _name_among(old_types, old.model._meta.pk_fields[0].column)
         computed = {column for table, column in new.engine.generated if table == new.name}
         columns += [(key, each, None, [SEARCH_VECTOR] * 2) for each in sorted(search & new_types.keys() - computed)]
@@ -128,7 +129,10 @@ class Plan:
 
 
 def _is_our_decimal(field: Any, source: Any, target: Any) -> bool:
-    """Return whether a decimal needs this backend's form. Only that has 17 digits, and finds too many places."""
+    """Return whether a decimal field needs this backend's codec instead of the general one.
+
+    Only that codec keeps 17 digits, and notices a value that has more decimal places than the field allows.
+    """
     leaves = hasattr(source, "compatibility") and not hasattr(target, "compatibility") and target.vendor == "sqlite"
     is_ours = hasattr(source, "compatibility") or hasattr(target, "compatibility")
     return type_of_field(field).kind == "numeric" and (leaves or (is_ours and is_wide(column_field(field))))
