@@ -23,9 +23,9 @@ logger = logging.getLogger("django_raftsqlite.channels")
 PAUSE_SECONDS = 0.002
 """The least seconds between two reads of the table."""
 SWEEP_INTERVAL_SECONDS = 1.0
-"""Seconds between two sweeps, and for which a queue counts as being read."""
+"""The seconds between two sweeps. A queue also counts as being read for this long after its last read."""
 BURST = 10
-"""How many times its capacity a queue takes while it is being read: one log entry can bring hundreds of messages."""
+"""A queue that is being read takes this many times its capacity, as one log entry can bring hundreds of messages."""
 
 
 @dataclass(slots=True)
@@ -49,10 +49,11 @@ class _Queue:
 
 @dataclass(slots=True)
 class _Membership:
-    """A channel's place in a group until ``expires`` (monotonic).
+    """A channel's membership of a group, until the monotonic time ``expires``.
 
-    A send returns before its row is written. So the process's own messages count by the order of the calls: the
-    member gets those whose numbers lie between ``joined`` and ``left``.
+    A send may return before its row is written, so the rows do not show whether this process sent a message before or
+    after a join. Instead, the process numbers its sends, joins and leaves in the order of the calls. Of the process's
+    own messages, the member gets those whose numbers lie between ``joined`` and ``left``.
     """
 
     expires: float
@@ -123,7 +124,11 @@ class Inbox:
             return self._named.setdefault(channel, object())
 
     async def wait(self, channel: str, mark: object = None) -> None:
-        """Wait until a channel may have a message. A named channel gives its ``mark`` from before it last looked."""
+        """Wait until a channel may have a message.
+
+        For a named channel, pass the :meth:`mark` from before the last look at the table. If the mark has changed
+        since, the call returns at once.
+        """
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         with self._mutex:
             queue = self._queue(channel)

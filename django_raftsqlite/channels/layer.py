@@ -228,7 +228,10 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
     async def _write(
         self, process: _Process, sql: str, values: tuple[Any, ...], *, channel: str = "", wait: bool = False
     ) -> None:
-        """Pass a write to the hosting process. ``channel`` must have room; ``wait`` also awaits the commit."""
+        """Pass a write to the hosting process. Raises ChannelFull if a ``channel`` is given and has no room.
+
+        With ``wait``, the call also waits for the commit, for up to STALLED_SECONDS.
+        """
         outbox = process.outbox
         called = monotonic()
 
@@ -245,7 +248,7 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
 
         batch = await self._run(outbox.relay.sending, write)
         if outbox.relay.is_local and not process.inbox.has_consumers:
-            # This may be a job, and nobody else would have the write if the process ended now.
+            # This process may be a short-lived job. If it ended before the commit, the write would be lost.
             await self._run(process.threads, outbox.wait, batch, process.node.config.timeout)
         elif wait:
             await self._run(process.threads, outbox.wait, batch, STALLED_SECONDS)

@@ -19,7 +19,7 @@ from .table import ONCE, PRUNE, TABLE
 
 PRUNE_INTERVAL_SECONDS = 1.0
 USUAL_COMMIT_SECONDS = 0.005
-"""Seconds after which a wait checks that it is not held up by its own process."""
+"""The seconds that :meth:`Outbox.wait` waits before it checks whether a transaction of this process is in the way."""
 REMEMBERED_SECONDS = 60
 """Seconds beyond the timeout for which the table recognizes a write that arrives again."""
 
@@ -64,7 +64,10 @@ class Outbox:
 
     @contextmanager
     def failing_since(self, called: float) -> Iterator[None]:
-        """Let a timeout in the block also fail the calls that wait behind it, so that timeouts do not add up."""
+        """Raise Unavailable at once if the block of another call has failed since the monotonic time ``called``.
+
+        Calls queue for one thread. Without this, each would wait for its own timeout after those before it.
+        """
         failed, why = self._failure
         if called < failed:
             raise Unavailable(why, "too slow")

@@ -43,7 +43,8 @@ TABLE = OwnTable(
 INSERT = f"INSERT INTO {NAME} (kind, target, detail, expires, body) VALUES (?, ?, ?, raftsqlite_time() + ?, ?)"
 ADD_MEMBER = f"{INSERT} ON CONFLICT DO UPDATE SET expires = excluded.expires"
 DISCARD_MEMBER = f"DELETE FROM {NAME} WHERE kind = {Kind.MEMBER} AND target = ? AND detail = ?"
-# A sender counts its writes in `taken`, as a member of no group. NULL fails a write that arrives a second time.
+# Makes a repeated write fail. Each sender has a MEMBER row without a group, whose `taken` is the number of its last
+# write. A number that is not higher sets `taken` to NULL, which the column refuses.
 ONCE = f"""INSERT INTO {NAME} (kind, target, detail, expires, taken, body)
     VALUES ({Kind.MEMBER}, '', ?, raftsqlite_time() + ?, ?, x'')
     ON CONFLICT DO UPDATE SET taken = iif(taken < excluded.taken, excluded.taken, NULL), expires = excluded.expires"""

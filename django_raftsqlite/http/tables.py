@@ -74,7 +74,7 @@ class Schema(NamedTuple):
         """Return the names that the client may not use, each with the name that is the reason."""
         found = {name: name for name in PHYSICAL}
         for each in self.definitions:
-            if each.kind == "trigger" and not each.table.startswith(OURS):  # it may have the name of any table
+            if each.kind == "trigger" and not each.table.startswith(OURS):  # a trigger's name may equal a table's
                 continue
             if each.table.startswith(OURS) or not self.allowed.allows(each.table):
                 found[each.name] = each.table
@@ -222,9 +222,11 @@ def _reactions(model: SQLiteConnection, schema: Schema, excluded: Collection[str
 
 
 def _replacing(schema: Schema, key_actions: KeyActions) -> frozenset[str]:
-    """Return the tables for which a definition may say REPLACE. A trigger passes that on to those that it fires.
+    """Return the tables on which a write may act as REPLACE, because a definition in the schema says so.
 
-    A compiled write shows REPLACE only where it has a unique index, and the model may lack one that the cluster has.
+    If a trigger says REPLACE, all tables with refused changes count, since a trigger passes REPLACE on to the
+    triggers that it fires. The definitions' text decides, because a compiled write shows REPLACE only for a unique
+    index, and the model may lack an index that the cluster has.
     """
     saying = [each for each in schema.definitions if key_actions.refused and "replace" in names(each.sql)]
     if _triggers(saying):

@@ -27,7 +27,10 @@ KILL_AT = 0.9
 FORWARDED = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 POLL_SECONDS = 0.02
 MAX_SLEEP_SECONDS = 0.2
-"""Seconds. The timeout of select() does not count the time for which the machine is suspended."""
+"""The longest sleep between two checks of the lease.
+
+It is short because the timeout of select() does not count the time for which the machine is suspended.
+"""
 _PR_SET_CHILD_SUBREAPER = 36
 _RENEWED = struct.Struct("d")
 
@@ -56,7 +59,8 @@ class Command:
             os.set_blocking(descriptor, False)
         signal.set_wakeup_fd(written, warn_on_full_buffer=False)
         for number in (*FORWARDED, signal.SIGCHLD):
-            if signal.getsignal(number) is not signal.SIG_IGN:  # as nohup has it, for the command too
+            # an ignored signal, as under nohup, stays ignored for the command
+            if signal.getsignal(number) is not signal.SIG_IGN:
                 signal.signal(number, self._on_signal)
         try:
             process = self._process = subprocess.Popen(command)  # noqa: S603 - the user's own

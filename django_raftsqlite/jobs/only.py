@@ -52,7 +52,7 @@ class CommandRunner:
         self._pipe: int | None = None
         self._mutex = threading.Lock()  # the pipe is not closed while somebody writes to it
         for number in FORWARDED:
-            if signal.getsignal(number) is not signal.SIG_IGN:  # as nohup has it
+            if signal.getsignal(number) is not signal.SIG_IGN:  # an ignored signal, as under nohup, stays ignored
                 signal.signal(number, self._on_signal)
 
     def wait(self, seconds: float = FOR_EVER_SECONDS) -> Held | None:
@@ -85,7 +85,8 @@ class CommandRunner:
         When this returns, the command and all that it has started have ended.
         """
         token = held.fence.token
-        # A lease counts from when it was asked for, which may have been before a long transaction.
+        # A lease counts from the request for the lock, which may have waited for a long transaction. If a renewal is
+        # due already, wait for it, so that the command does not start with a lease that is almost over.
         deadline = boottime() + held.lease
         while held.lost is None and held.renewed + held.lease / RENEWALS < boottime() < deadline and not self.stopped:
             time.sleep(POLL_SECONDS)

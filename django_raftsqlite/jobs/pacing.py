@@ -19,8 +19,8 @@ _SLOTS = 512
 def is_due(config: NodeConfig, work: str, seconds: float) -> bool:
     """Return whether the caller should begin ``work``. If so, it is not due again for ``seconds``.
 
-    The times stand in a file in the node's folder. Nothing is locked, so a frozen worker delays nobody for longer. A
-    race or an unusable file only makes the work happen more often.
+    The due times are kept in a file in the node's folder. Nothing is locked, so a frozen worker delays the others by
+    at most ``seconds``. A race or an unusable file only makes the work happen more often.
     """
     with suppress(OSError), _slot(config, work) as (descriptor, offset):
         (due,) = _TIME.unpack(os.pread(descriptor, _TIME.size, offset).ljust(_TIME.size, b"\0"))

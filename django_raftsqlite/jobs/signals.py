@@ -19,12 +19,14 @@ NUDGE_AFTER_SECONDS = 0.2
 
 
 class WorkerSignals(StopSignals):
-    """As in ``db_worker``: the first signal lets the task finish, the second fails it, and the third kills.
+    """Handles signals as ``db_worker`` does: the first lets the task finish, the second fails it, the third kills.
 
-    A child that a task forks gets the earlier handlers back, so that ``terminate()`` ends it. For the main thread.
+    Only the main thread may use the object. A child that a task forks gets the earlier handlers back, so that
+    ``terminate()`` ends it.
 
-    Python runs handlers only in the main thread, which sleeps on if a signal reaches another thread or comes just
-    before a blocking call. So a thread counts the signals, and interrupts the main thread again after the second.
+    Python runs handlers only in the main thread. If that thread is in a blocking call, it does not wake for a signal
+    that reaches another thread or comes just before the call. So another thread counts the signals, and after the
+    second one sends NUDGE to the main thread.
     """
 
     def __init__(self) -> None:

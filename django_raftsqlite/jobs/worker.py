@@ -43,17 +43,17 @@ logger = logging.getLogger("django_raftsqlite.worker")
 PREFIX = "worker "
 """The start of a worker's name, which also names its lock. Workers of other commands have no such lock."""
 POLL_SECONDS = 1.0
-"""The time after which an idle worker polls without a new write, since a deferred task may be due."""
+"""The seconds after which an idle worker polls even without a new write, since a deferred task may be due."""
 PAUSE = 0.02, 0.1
 """The range of the random pause between two polls, in seconds, so that workers do not all poll at once."""
 LONGEST_PAUSE_SECONDS = 1.0
-"""The limit of the pause, which grows while the machine's other workers poll the same queues."""
+"""The upper limit of the pause between two polls. The pause grows while other workers here poll the same queues."""
 LOST = " was lost while it ran this task."
-"""Ends a line for each attempt that counts. An unfinished task keeps these lines in its ``traceback``."""
+"""The end of the line that records a lost attempt. An unfinished task keeps these lines in its ``traceback``."""
 TRACEBACK_END = 100_000
 """The characters that are kept of each end of a long traceback, so that the failure fits into a transaction."""
 UNKNOWN_SECONDS = 900.0
-"""The time for which a task waits for a worker whose code can import it, and accepts its arguments."""
+"""The seconds for which a task waits for a worker whose code can import it, and accepts its arguments."""
 UNKNOWN_SINCE = "unknown_since="
 """Precedes the Unix time at which that wait began, in the task's ``traceback``."""
 
@@ -69,10 +69,12 @@ _UNFINISHED = Q(status__in=["READY", "RUNNING"]) | Q(status="FAILED", exception_
 
 @dataclass(eq=False)
 class Worker:
-    """Claims one task after the other, under a lock that tells others whether it lives.
+    """Claims and runs one task after the other. It holds a lock, which tells the other workers that it is alive.
 
-    A task whose worker has lost its lock runs again, and that counts as an attempt. A worker that lives on takes a
-    new lock, and withdraws the attempts of its former ones: only deaths add up to a failure. Used by one thread.
+    If a worker loses its lock, another worker puts its task back in the queue, and records a lost attempt. After
+    ``attempts`` of those, the task fails. A worker that has lost its lock but is still alive takes a new lock under a
+    new name, and removes the lost attempts of its former names. So only workers that have died make a task fail. One
+    thread uses the object.
     """
 
     using: str
@@ -164,7 +166,10 @@ class Worker:
         return repr((self.backend, sorted(self.queues), sorted(self.excluded)))
 
     def _pause(self, config: NodeConfig) -> None:
-        """Wait until no other idle worker of the machine polls or claims, or all would try to claim each new task."""
+        """Wait for this worker's turn to poll.
+
+        The idle workers of a machine take turns, because otherwise all of them would try to claim each new task.
+        """
         shortest, longest = PAUSE
         while not self.stopped(random.uniform(shortest, longest)) and not is_due(config, self._poll, POLL_SECONDS):
             longest = min(longest * 1.5, LONGEST_PAUSE_SECONDS)
@@ -320,10 +325,11 @@ class Worker:
             logger.exception("could not send task_finished for task %s", stored.pk)
 
     def _store(self, stored: DBTaskResult[Any, Any], ended: dict[str, Any], held: Held) -> bool:
-        """Store a task's result, retrying during an outage. Return False if another worker now owns the task.
+        """Store a task's result, retrying during an outage. Return False if the result is discarded.
 
-        The first success counts even then: otherwise workers that always lose their locks over a task would repeat
-        it for ever. A failure does not, since whatever cost the lock may have caused it.
+        The first success is stored even if another worker has taken the task over. Otherwise a task that always makes
+        its worker lose the lock would be repeated for ever. A failure is then discarded, because it may have the same
+        cause as the loss of the lock.
         """
         row = self._tasks.filter(pk=stored.pk)
         unfinished = row.filter(_UNFINISHED) if ended["status"] == "SUCCESSFUL" else self._mine(stored)
@@ -346,7 +352,10 @@ class Worker:
 
 
 def _ending_children(call: Callable[[], Any]) -> Any:
-    """Call a task, and end a forked child that leaves it. That would store a result, and go on as a second worker."""
+    """Call a task. If the task forks, and the child returns or raises out of it, end that child.
+
+    Otherwise the child would store a result too, and go on as a second worker.
+    """
     parent = os.getpid()
     status = 0
     try:

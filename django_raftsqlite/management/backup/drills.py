@@ -27,9 +27,13 @@ from .scope import archive_beside, key_for, names_place, source
 MAX_AGE = timedelta(days=2)
 LOCK = "weekly drill"
 PAUSES = {"passed": timedelta(days=6, hours=12), "failed": timedelta(hours=12)}
-"""The pause after a drill, by its outcome: until the seventh night, or the next one."""
+"""The time until the next scheduled drill, by the last one's outcome.
+
+Drills run at night. So after a success the next one comes in the seventh night, and after a failure in the next
+night.
+"""
 FLOOR = 2**30
-"""Bytes that a scheduled drill leaves free on the node's disk, or a tenth of a small disk."""
+"""The bytes that a scheduled drill leaves free on the node's disk, or a tenth of the disk if that is less."""
 
 
 def drill(context: Context, max_age: timedelta) -> None:

@@ -60,8 +60,8 @@ def archived_aliases() -> list[str]:
 def take_due_backups(context: Context, at: time, keep: int) -> bool:
     """Back up each cluster without a nightly backup since ``at``. Return False if a cluster has no tables yet.
 
-    A group's backup is never older than that of the group it follows, so it has the files that the other's rows name.
-    Raises CommandError after all groups were attempted.
+    A following cluster's backup is never older than that of the cluster it follows. So a backup of uploads has the
+    files that the rows in the site's backup name. Raises CommandError after all clusters were attempted.
     """
     begin, end = period(at, datetime.now(UTC))
     since = dict.fromkeys(aliases(), begin)
@@ -123,7 +123,8 @@ def _is_between(manifest: Manifest, since: datetime, until: datetime) -> bool:
 def has_content(context: Context, place: Place) -> bool:
     """Return whether a cluster whose file was empty has something to back up, once it has caught up.
 
-    The files of a site that is in use get their tables now, unless the cluster may have to be restored instead.
+    If the cluster is for the uploads of a site that is in use, its tables are created now. That is not done if the
+    place has backups, since the cluster may then have to be restored instead.
     """
     if not is_empty(context.config, context.config.timeout):
         return True
@@ -142,7 +143,10 @@ def _update_statistics(context: Context) -> None:
 
 
 def _check_for_lost_database(owner: Owner, manifests: list[Manifest], place: Place) -> None:
-    """Refuse the first backup of what may be a lost database's replacement, since a restore would prefer it."""
+    """Raise CommandError if this database may be the unrestored replacement of a lost one.
+
+    After its first backup, a restore would prefer that backup to those of the lost database.
+    """
     if any(each.alias == owner.alias for each in manifests):
         raise CommandError(
             f"the backups in {place} belong to another database, perhaps this site's lost one. Restore them "

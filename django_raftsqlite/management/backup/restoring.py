@@ -50,8 +50,8 @@ def restore(context: Context, target: Target | None) -> None:
     with ExitStack() as stack:
         replacements = []
         reached = {}
-        # The site's own database comes last: the site serves from then on, and an upload would make the
-        # cluster of its files count as in use.
+        # The site's own database comes last. The site serves requests from then on, and an upload would make the
+        # cluster of its files count as in use before that is restored.
         for states, moment in reversed(steps):
             cluster = states.cluster
             fetching = from_fetched(cluster.config, states.fetcher(moment), progress_for(cluster))
@@ -178,7 +178,7 @@ def _check_clear(found: Sequence[States]) -> None:
 
 
 def continue_ids(states: States, state: State, ready: Ready) -> None:
-    """Let a fetched state's ids continue above all that were given out, or say which ones are unknown.
+    """Raise the id counters of a fetched state above all ids that were ever given out. Warn if those are not known.
 
     Raises the errors of the node, the disk and SQLite.
     """
@@ -188,7 +188,8 @@ def continue_ids(states: States, state: State, ready: Ready) -> None:
         restored = read_counters(file)
         highest = read_counters(live)
     counters = Counters(highest)
-    # The cluster forgets a counter with its table, and in a flush, a load or a recovery. The archive does not.
+    # The live database forgets a counter when its table is dropped, and in a flush, a load or a recovery. If that may
+    # have happened, the rest of the archive is replayed to find the counters.
     is_own = states.is_own(state.base)
     is_known = is_own and all(highest.get(name, 0) >= last for name, last in restored.items())
     until = state.moment
@@ -210,7 +211,11 @@ def continue_ids(states: States, state: State, ready: Ready) -> None:
 
 
 def _record(states: States, base: Manifest) -> None:
-    """Keep the backups of a replaced database restorable. A database that has a history of its own keeps that."""
+    """Record the backup's database as the cluster's source, so that the cluster may restore its backups later too.
+
+    That is done only if the cluster replaces that database: it is empty, has no backup of its own, or ``--from`` was
+    given.
+    """
     cluster = states.cluster
     replaces = bool(states.picked) or states.owner.empty or states.owner.database is None
     if replaces and not states.is_own(base):

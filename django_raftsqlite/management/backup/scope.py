@@ -33,7 +33,7 @@ def is_site_wide(context: Context) -> bool:
 
 
 def covered(context: Context) -> list[Context]:
-    """Return the run on each cluster that the arguments cover, each before those that follow it."""
+    """Return a context for each cluster that the arguments cover. A cluster comes before those that follow it."""
     found = archived_aliases() if is_site_wide(context) else []
     return [context.of(alias) for alias in found] or [context]
 

@@ -64,7 +64,11 @@ class States:
 
     @classmethod
     def of(cls, cluster: Context, *, for_file: bool = False) -> States:
-        """List the backups. For a file, a developer's own database must not hide those of production."""
+        """List a cluster's backups. ``for_file`` says that the state is written to a file, and not to the cluster.
+
+        In that case a local database that has never used the place is ignored. So a developer can fetch the backups
+        of production.
+        """
         place, name = source(cluster)
         states = cls(cluster, place, name, find_backups(place), owner_for(cluster), for_file)
         if for_file and not states.owner.restorable(states.manifests) and not states.has_used_place():
@@ -103,7 +107,8 @@ class States:
         if self.picked:
             return self.picked
         counted = self.owner.restorable(self.manifests)
-        # If the database knows none of them, a manifest that cannot be read may be the only one of the right site.
+        # If the database's records name none of these backups, they are a guess. An unreadable manifest may then be
+        # the only one of the right site, so no backup counts.
         is_guess = not any(self.is_own(each) or self.owner.is_source(each) for each in counted)
         return [] if is_guess and any(each.fault is Fault.UNREADABLE for each in self.doubtful) else counted
 
@@ -259,7 +264,7 @@ class States:
         )
 
     def _status(self, kept: Kept) -> NodeStatus | None:
-        """Return the status of the node that writes the current archive, if one runs. A file starts no node."""
+        """Return the status of the node that writes the current archive, if any. ``for_file`` starts no node."""
         if kept.current is None:
             return None
         return hosted_status(self.cluster.config) if self.for_file else open_node(self.cluster.config).status()

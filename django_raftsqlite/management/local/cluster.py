@@ -56,8 +56,9 @@ def plan_cluster(
 ) -> tuple[PlannedNode, ...]:
     """Lay out ``nodes`` nodes with consecutive ports, and make their folders in ``directory``.
 
-    Every alias is a cluster of its own, with its own range of Raft ports. An address is a member's identity and
-    a folder keeps the shape it was made with. ``follows`` maps a follower to its first cluster. Raises ClusterError.
+    Every alias is a cluster of its own, with its own range of Raft ports. Since an address is a member's identity, a
+    directory can be used again only with the same number of nodes, Raft ports and aliases. ``follows`` maps the alias
+    of a following cluster to the alias that it follows. Raises ClusterError.
     """
     if nodes < 1:
         raise ClusterError(f"--nodes is {nodes}: use at least 1, preferably 3 or 5")

@@ -37,7 +37,8 @@ class FileWatch(StatReloader):
 
     def start(self) -> None:
         """Begin to watch, in a thread of its own."""
-        # Views are imported by the first request, which this process never gets; a broken one is not its business.
+        # Import the views, so that they are watched: this process gets no request that would import them. An error in
+        # them is left to the children.
         with suppress(Exception):
             _ = get_resolver().urlconf_module
         libraries = [Path(sysconfig.get_path(name)) for name in ("purelib", "platlib", "stdlib")]
@@ -56,7 +57,8 @@ class FileWatch(StatReloader):
         self._thread.join()
 
     def notify_file_changed(self, path: Any) -> None:
-        # Not Django's: there a receiver may swallow a template, but the children's template caches must go too.
+        # Django's method lets a receiver handle a changed template without a restart. That would empty only this
+        # process's template cache, and not those of the children.
         self._noticed = Path(path)
 
     @outlives_shortages

@@ -11,7 +11,7 @@ from ...core.common.clock import monotonic
 from .child import Child, Program, describe_exit
 
 SETTLED_SECONDS = 10.0
-"""Seconds after which a child that ends is restarted with the shortest delay again."""
+"""A child that has run for this many seconds before it ends is restarted with the shortest delay again."""
 FIRST_DELAY_SECONDS = 0.5
 MAX_DELAY_SECONDS = 8.0
 

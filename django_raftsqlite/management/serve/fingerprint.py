@@ -24,7 +24,7 @@ from ...ops.backups.places import OpenStorage
 from ..context import configuration_of
 
 PACKAGE = Path(str(files("django_raftsqlite")))
-"""Its files are compared, since two installations from git can have the same version number."""
+"""The package's folder. Its files are compared, since two installations from git can have the same version number."""
 NOT_OF_THE_NODE = frozenset({"host", "reads", "isolation_level", "transaction_mode"})
 """The options that only connections use, and "host", which always differs in the children."""
 
@@ -73,8 +73,10 @@ def _node_settings(database: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _sources(registrars: Sequence[Registrar]) -> dict[str, str]:
-    """Return a digest of each module that defines a registrar, or a function that one of them registers,
-    and a description of each extension."""
+    """Return a digest of each module that defines a registrar or a registered function, by the module's name.
+
+    The result also has a description of each SQLite extension.
+    """
     found: list[object] = [*registrars]
     with closing(UnhookedConnection(":memory:")) as connection:
         registry = FunctionRegistry(connection)

@@ -28,11 +28,18 @@ REMOVED = 3
 
 FIRST_PAUSE = 1.0
 LONGEST_PAUSE = 60.0
-"""Seconds before a follower's node is opened again. The pause doubles with each failure."""
+"""The longest pause, in seconds, before a following cluster's failed node is opened again.
+
+The pause begins at FIRST_PAUSE, and doubles with each failure.
+"""
 
 
 class _Hosted:
-    """One cluster's node. ``state`` is its last reported state, and ``due`` is the time of its next check."""
+    """One cluster's node. ``state`` is its last reported state, and ``due`` the monotonic time of its next check.
+
+    ``essential`` means that the cluster follows no other one that is hosted here. If its node fails, the command
+    ends.
+    """
 
     def __init__(self, alias: str, config: NodeConfig, *, essential: bool) -> None:
         self.alias = alias
@@ -45,10 +52,11 @@ class _Hosted:
 
 
 def _close_early_nodes(wanted: Iterable[NodeConfig]) -> None:
-    """Close the nodes that queries have opened while Django started, unless they are as :class:`Hosting` needs them.
+    """Close the nodes that queries have opened while Django started, unless :class:`Hosting` can use them as they
+    are.
 
-    A process keeps the first configuration of a node, which may forbid hosting. And a node that is not ``wanted``
-    here is left to its own ``raft node``.
+    A process keeps the configuration with which it first opened a node, and that may forbid hosting. A node that this
+    process hosts but is not ``wanted`` is closed too, so that its own ``raft node`` can host it.
     """
     kept = [find_node(config) for config in wanted]
     for alias in all_aliases():
@@ -94,10 +102,10 @@ class Hosting(AbstractContextManager["Hosting"]):
         return [each.config.address for each in self._hosted]
 
     def check(self) -> None:
-        """Open the nodes, take over those whose host has ended, and reopen a follower's node that has failed.
+        """Open the nodes, take over those whose host has ended, and reopen a following cluster's failed node.
 
-        Raises CommandError if the node of a first group fails, with the exit status :data:`REMOVED` if it was
-        removed, and if any node cannot be opened at the first call. A node that only lacks disk space is left to
+        Raises CommandError if an essential node fails, with the exit status :data:`REMOVED` if it was removed. At the
+        first call, that is also raised if any node cannot be opened. A node that only lacks disk space is left to
         reopen itself.
         """
         for each in self._hosted:
@@ -106,7 +114,7 @@ class Hosting(AbstractContextManager["Hosting"]):
         self._started = True
 
     def __exit__(self, *_: object) -> None:
-        """Hand over leadership and stop hosting: the followers together, then the first groups."""
+        """Hand over leadership and stop hosting: first the following clusters, and then the essential ones."""
         for essential in (False, True):
             with ThreadPoolExecutor(thread_name_prefix="raftsqlite-closing") as pool:
                 closing = [pool.submit(each.node.close) for each in self._hosted if each.essential is essential]
@@ -125,7 +133,7 @@ class Hosting(AbstractContextManager["Hosting"]):
             self._reopen_later(each, str(error))
             return
         if not each.node.hosting:
-            # A guest of the process that hosts; when that one ends, the next status() takes over.
+            # This process is attached to the host. When the host ends, the next status() takes the node over.
             self._tell(each, f"process {status['host']['pid']} hosts {address}: waiting to take over")
         elif status["role"] != "failed":
             self._tell(each, f"hosting {address} ({each.config.name})")

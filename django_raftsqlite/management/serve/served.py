@@ -22,7 +22,7 @@ from ..processes.process_group import stop_listening
 GRACE_SECONDS = 60.0
 """Seconds in which a child has to end, by default."""
 NODE_STOP_SECONDS = 30.0
-"""Seconds that the nodes may need to stop after that."""
+"""The seconds that the nodes may need to stop, after the children have ended."""
 CHECK_TIMEOUT_SECONDS = 120.0
 """Seconds in which the new code has to load."""
 RESTART = 4
@@ -73,7 +73,13 @@ class Outcome:
 
 @dataclass(slots=True)
 class _Reload:
-    """A reload in progress. ``stopped`` is when the old children were asked to stop, by the monotonic clock."""
+    """A reload in progress. ``began`` is a Unix time, and the other times are monotonic.
+
+    - ``stopped`` is when the old children were asked to stop, or None while the new code is checked.
+    - ``stay_up`` is the seconds for which each new child must run.
+    - ``old_web_seen`` is the last time at which the old web server was still ending beside the new one.
+    - ``port_tried`` says that taking the port from the old web server was attempted.
+    """
 
     began: float
     stopped: float | None = None
@@ -247,7 +253,9 @@ class Services:
         self._children.restart_later(child, status)
         if reload is not None and reload.stopped is not None:
             if name == WEB and child.started <= reload.old_web_seen:
-                return  # the old server may have been in its way, as with a pid file, so the next attempt counts
+                # The old server may have been in the new one's way, as with a pid file. So this death does not fail
+                # the reload.
+                return
             self._end_reload(f"{name} {describe_exit(status)} with the new code", child.last_lines)
         how = ": ".join([describe_exit(status), *child.last_lines[-1:]])
         self._deaths[name] = self._deaths.get(name, (0, ""))[0] + 1, how
@@ -278,7 +286,8 @@ class Services:
             self._end_reload(f"the new code does not load (its check {describe_exit(status)})", check.last_lines)
         else:
             self._reload.stopped = monotonic()
-            # A child that is still loading the code has proved nothing, and the check has shown how long that takes.
+            # A child that is still loading the code may yet fail. So it must also outlast twice the time that the
+            # check took to load the code.
             self._reload.stay_up = STAY_UP_SECONDS + min(2 * (monotonic() - check.started), MAX_LOAD_SECONDS)
             self._paused = False
             self._replace_children(self._obstacle())

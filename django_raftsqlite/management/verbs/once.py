@@ -67,7 +67,8 @@ class Run(NamedTuple):
     def elapsed(self, log_time: int, now: float) -> float:
         """Return the seconds since the run began, by the log's time or the clock, whichever gives more.
 
-        The log's time may be another one after a restore. A clock may be wrong, but seldom by half a period.
+        ``log_time`` is in milliseconds, and ``now`` is Unix time. A restore may change the log's time. A clock may be
+        wrong, but seldom by half a period.
         """
         return max((log_time - self.log_time) / 1000, now - self.started)
 
