@@ -101,7 +101,7 @@ class Api:
             response = _try_again("too many passwords are being checked\n")
         except UsersFault:
             response = _try_again("the users file cannot be read: see the server's log\n")
-        except CommitOutcomeUnknown as error:  # no 503, after which some clients send it again
+        except CommitOutcomeUnknown as error:  # not status 503, after which some clients repeat the request
             response = _json({"results": [failure(error, Options())]})
         except OUTAGES as error:
             nobody = isinstance(error, Unavailable) and error.reason in {"no leader", "no quorum"}
@@ -109,7 +109,7 @@ class Api:
         except Exception as error:
             raise_if_interruption(error)
             response = _plain(500, f"{explain(error)}\n")
-        if isinstance(response, HttpResponse):  # else the server closes the connection after it
+        if isinstance(response, HttpResponse):  # without a length, the server closes the connection afterwards
             response["Content-Length"] = str(sum(map(len, response)))
         response["X-RQLITE-VERSION"] = VERSION
         response["Cache-Control"] = "private, no-store"  # up to 5.2.14, Django's cache heeds only the first

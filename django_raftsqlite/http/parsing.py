@@ -20,7 +20,8 @@ _HALF = re.compile("[\ud800-\udfff]")
 
 _READS = frozenset({"SELECT", "VALUES", "EXPLAIN", "PRAGMA"})
 _MARKER = "raftsqlite:"
-"""Marks the SQL comments with which the backend asks the driver for locks. A client's must not pass for one."""
+"""Marks the SQL comments by which the backend asks the driver for locks. A client's SQL with it loses its comments.
+"""
 
 
 class BadRequest(Exception):

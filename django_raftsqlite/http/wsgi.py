@@ -81,7 +81,7 @@ def make_server(api: Api, host: str, port: int, *, loads: bool) -> Any:
             headers = self.request.headers
             if self.has_body or self.version != "1.1" or headers.get("CONNECTION", "").lower() == "close":
                 return super().build_response_header()
-            self.close_on_finish = True  # so that it does not announce that
+            self.close_on_finish = True  # keeps waitress from adding "Connection: close"
             header = super().build_response_header()
             self.close_on_finish = False
             return header
@@ -100,7 +100,8 @@ def make_server(api: Api, host: str, port: int, *, loads: bool) -> Any:
         connection_limit=room_for_connections(),
         channel_timeout=SILENCE_SECONDS,
         cleanup_interval=SILENCE_SECONDS // 10,
-        # Above it, the connection is reset; what is only a little too large gets an answer that says so.
+        # Above this size, waitress resets the connection. So it is larger than MOST_BODY, and a body that is only a
+        # little too large gets an answer that says so.
         max_request_body_size=MOST_LOADED if loads else 4 * MOST_BODY,
         ident=None,
         asyncore_use_poll=True,

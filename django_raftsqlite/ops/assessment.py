@@ -31,7 +31,7 @@ _SQL_SUFFIXES: Final = (".sql", ".psql", ".pgsql")
 _SEQUENCES: Final = re.compile(r"(?i)\b(?:setval|nextval|currval|last_value|restart)\b")
 """The statements that ``backend/migrating/sequences.py`` translates."""
 _OMITTED: Final = frozenset({"raftsqlite.W006", "raftsqlite.W064"})
-"""The checks that only the temporary databases cause, or that the reading of the source repeats."""
+"""The checks that are not reported: only the temporary databases cause them, or reading the source finds the same."""
 
 
 class Finding(NamedTuple):
@@ -48,11 +48,15 @@ class Finding(NamedTuple):
 
 
 class Assessment:
-    """What was found in the project, and in ``more`` files or folders. No database of the project is opened.
+    """What will not carry over in the project, and in ``more`` files or folders. No database of the project is
+    opened.
 
-    ``migrations`` has the statements of migrations that are refused, and ``sql`` all other SQL and expressions.
-    ``guarded`` has the SQL that a comparison keeps from running, and ``unseen`` what could not be read.
-    ``left_out`` has the reason for each folder that was not searched.
+    - ``checks`` has the findings of the system checks.
+    - ``comparisons`` has the comparisons of ENGINE or ``vendor`` whose result may change.
+    - ``migrations`` has the refused statements of migrations, and ``sql`` all other SQL and expressions.
+    - ``guarded`` has the SQL that such a comparison keeps from running.
+    - ``unseen`` has what could not be read or checked.
+    - ``left_out`` has the reason for each folder that was not searched.
     """
 
     def __init__(self, more: Iterable[Path] = ()) -> None:
@@ -74,7 +78,7 @@ class Assessment:
 
         file = Path(database["NAME"]) if is_file else None
         messages = [*left_behind({DEFAULT_DB_ALIAS: file}, postgresql=self.postgresql)]
-        if is_file:  # it keeps its options, which the temporary database lacks
+        if is_file:  # a SQLite alias keeps its options after the move, and the temporary database lacks them
             messages += check_alias(DEFAULT_DB_ALIAS, {**database, "ENGINE": ENGINE})
         with temporary_databases():
             messages += self._run_checks()

@@ -102,7 +102,11 @@ class Command(Overridden):
 
     @contextmanager
     def _comparing(self, connection: Any, *, may_change: bool) -> Iterator[None]:
-        """Name the tables that differ from their models, after a first build, skipped SQL or a nullable key."""
+        """Warn of tables that differ from their models.
+
+        They are compared only after the first migration in the PostgreSQL setup, after skipped SQL, or if a table has
+        a nullable key.
+        """
         is_new = may_change and connection.compatibility == "postgresql" and stored_compatibility(connection) is None
         with _setting(skipped_in, aliases := set[str]()):
             yield

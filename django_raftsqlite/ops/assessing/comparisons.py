@@ -20,7 +20,7 @@ _TESTS: Final = frozenset({"startswith", "endswith", "find", "count", "search", 
 
 
 def may_compare_engine(content: bytes) -> bool:
-    """Return False for most files that do not compare ENGINE. Every management command waits for this."""
+    """Return False for most files that do not compare ENGINE. It must be quick: it runs in the system checks."""
     if b"ENGINE" not in content and b"engine" not in content:
         return False
     return bool(re.search(rb"""ENGINE["'](?!:)|["'][\w.]*(?:postg|psycopg|sqlite)\w*["']""", content))

@@ -32,13 +32,14 @@ _PARTS: Final = re.compile(
 )
 _OF_STATEMENTS: Final = frozenset((Shape.STATEMENTS, Shape.BEGINNING))
 _BEFORE_FRAGMENTS: Final = ("SELECT ", "SELECT 1 ", "SELECT 1 WHERE true ")
-"""What makes a statement of an expression, of some clauses, or of one more condition."""
+"""The prefixes that turn a fragment into a statement: for an expression, for clauses, and for a further condition."""
 
 
 class Verdict(NamedTuple):
-    """Why a statement is refused that begins ``lines`` lines into its text.
+    """The verdict on the statement ``sql``, which begins ``lines`` lines into its text.
 
-    No ``advice`` means that too little of it is known.
+    ``what`` says why the statement is refused. An empty ``advice`` means that too little of the statement is known to
+    judge it.
     """
 
     sql: str
@@ -62,7 +63,10 @@ class Dialect:
         self._sqlite.close()
 
     def judge(self, sql: RawSql, *, is_old: bool) -> Iterator[Verdict]:
-        """Yield a verdict for each statement that is not fine. ``is_old`` SQL may be for the tables of the past."""
+        """Yield a verdict for each statement that is refused, or that cannot be judged.
+
+        ``is_old`` marks the SQL of a migration, which may refer to tables and columns that the models no longer have.
+        """
         text = _PARTS.sub(_with_holes, sql.text).replace("\0", " ").encode(errors="replace").decode()
         is_read = self.postgresql and not sql.is_for_sqlite and not is_marked(text)
         for start, end in _statements(text) if sql.shape in _OF_STATEMENTS else [(0, len(text))]:

@@ -99,7 +99,7 @@ class EmptyDatabase:
 def _calls(sql: str) -> Iterator[tuple[str, int | None]]:
     """Yield the functions that a statement calls, each with its number of arguments if that is known.
 
-    SQLite would name only one that it lacks, and none after a syntax error.
+    The text is scanned here because SQLite would report only one missing function, and none after a syntax error.
     """
     words = ["(", "(", *(token.text.lower() for token in sql_text.tokens(sql))]
     tables = re.findall(r"\b(\w+) ?\([\w ,\"]*\) as (?:not )?(?:materialized )?\(", sql.lower())

@@ -15,7 +15,7 @@ _ILIKE: Final = re.compile(r"(?i)\bilike\b")
 
 
 def may_choose(content: bytes) -> bool:
-    """Return False for most files without such a choice. Every management command waits for this."""
+    """Return False for most files without such a choice. It must be quick: it runs in the system checks."""
     return may_compare(content) and b"ilike" in content.lower()
 
 

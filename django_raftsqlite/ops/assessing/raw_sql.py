@@ -23,7 +23,7 @@ _STATEMENT: Final = re.compile(
     | (?:CREATE|ALTER|DROP|REFRESH|LOCK|TRUNCATE)\s+(?:[A-Z]+\s+){0,3}?
       (?:TABLE|INDEX|VIEW|TRIGGER|FUNCTION|SEQUENCE|EXTENSION|TYPE|SCHEMA)\s | DO\s+\$ )"""
 )
-"""The beginnings by which a string is known as SQL, even if a function of the project's own executes it."""
+"""Matches the beginning of a statement. It finds SQL that the project passes to a function of its own."""
 _CURSOR: Final = re.compile(r"(?i)cur|editor|conn|^c$")
 _WRITES_SQL: Final = frozenset({"as_sql", "as_sqlite", "process_lhs", "process_rhs", "get_rhs_op"})
 
@@ -32,7 +32,7 @@ class Shape(Enum):
     """What a text of SQL is."""
 
     STATEMENTS = auto()
-    BEGINNING = auto()  # of a statement, or all of it
+    BEGINNING = auto()  # the beginning of a statement, or all of it
     EXPRESSION = auto()
     FRAGMENT = auto()
 
@@ -62,9 +62,10 @@ def expression_classes() -> tuple[type, ...]:
 
 
 def raw_sql(source: Source, tables: frozenset[str], *, postgresql: bool) -> Iterator[RawSql]:
-    """Yield what a file passes to the database, and each other string that is a statement.
+    """Yield the SQL that a file passes to the database, and each other string that looks like a statement.
 
-    A statement in lower case must name one of the ``tables``, since "Select a file from the list" is none.
+    Unless its keywords are in upper case, such a string must name one of the ``tables``. That excludes prose such as
+    "Select a file from the list".
     """
     for each in _all_sql(source, tables, postgresql=postgresql):
         functions = (parent.name for _, parent in source.outwards(each.node) if isinstance(parent, ast.FunctionDef))
