@@ -136,6 +136,6 @@ class ProcessCache:
         if not self.store.look(HAS_ORIGIN, ()):
             answers = self.store.execute([(ADD_ORIGIN, ())])
             self.store.await_current()
-            # if the column exists, an error only means that another process has added it first
+            # If the column exists, an error only means that another process has added it first.
             if not self.store.look(HAS_ORIGIN, ()):
                 require_results(answers)

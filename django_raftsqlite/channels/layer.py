@@ -248,7 +248,7 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
 
         batch = await self._run(outbox.relay.sending, write)
         if outbox.relay.is_local and not process.inbox.has_consumers:
-            # This process may be a short-lived job. If it ended before the commit, the write would be lost.
+            # This process may be short-lived. If it ended before the commit, the write would be lost.
             await self._run(process.threads, outbox.wait, batch, process.node.config.timeout)
         elif wait:
             await self._run(process.threads, outbox.wait, batch, STALLED_SECONDS)

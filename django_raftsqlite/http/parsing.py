@@ -20,7 +20,9 @@ _HALF = re.compile("[\ud800-\udfff]")
 
 _READS = frozenset({"SELECT", "VALUES", "EXPLAIN", "PRAGMA"})
 _MARKER = "raftsqlite:"
-"""Marks the SQL comments by which the backend asks the driver for locks. A client's SQL with it loses its comments.
+"""Marks the SQL comments by which the backend asks the driver for locks.
+
+A client must not ask for those, so all comments are removed from a client's SQL that contains the marker.
 """
 
 

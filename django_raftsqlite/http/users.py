@@ -83,11 +83,10 @@ class User:
 
 @dataclass(slots=True)
 class _Check:
-    """A password check, shared by all requests with the same name and password. Only the creating thread writes to
-    it.
+    """A password check, shared by all requests with the same name and password.
 
     ``right`` is the result, or None while there is none. ``until`` is the monotonic time at which the check is
-    forgotten.
+    forgotten. Only the creating thread writes to the object.
     """
 
     right: bool | None = None

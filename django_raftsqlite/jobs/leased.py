@@ -59,7 +59,7 @@ class Command:
             os.set_blocking(descriptor, False)
         signal.set_wakeup_fd(written, warn_on_full_buffer=False)
         for number in (*FORWARDED, signal.SIGCHLD):
-            # an ignored signal, as under nohup, stays ignored for the command
+            # An ignored signal, as under nohup, stays ignored for the command.
             if signal.getsignal(number) is not signal.SIG_IGN:
                 signal.signal(number, self._on_signal)
         try:

@@ -48,8 +48,9 @@ class Finding(NamedTuple):
 
 
 class Assessment:
-    """What will not carry over in the project, and in ``more`` files or folders. No database of the project is
-    opened.
+    """What will not carry over in the project, and in ``more`` files or folders.
+
+    No database of the project is opened.
 
     - ``checks`` has the findings of the system checks.
     - ``comparisons`` has the comparisons of ENGINE or ``vendor`` whose result may change.

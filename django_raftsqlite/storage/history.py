@@ -50,11 +50,12 @@ class Version(NamedTuple):
 
 
 @dataclass(slots=True)
-# The result of :meth:`History.restore`, as lists of names.
-# ``revived`` names have their earlier file again, ``displaced`` names were taken from a later file, and the earlier
-# file of a ``missing`` name is gone.
 class Outcome:
-    """The names that were given back, those that a later file lost, and those of which no file is left."""
+    """The result of :meth:`History.restore`, as lists of names.
+
+    ``revived`` names have their earlier file again, ``displaced`` names were taken from a later file, and the earlier
+    file of a ``missing`` name is gone.
+    """
 
     revived: list[str] = field(default_factory=list)
     displaced: list[str] = field(default_factory=list)

@@ -120,7 +120,7 @@ def _make_pair(
         .not_valid_before(now - _EARLIER)
         .not_valid_after(until)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-        # The authority's own key id: two authorities of one name are told apart by it while one replaces the other.
+        # While a new authority replaces an old one of the same name, this key id tells the two apart.
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False)
         .add_extension(x509.BasicConstraints(ca=is_ca, path_length=0 if is_ca else None), critical=True)
         .add_extension(usage, critical=True)

@@ -23,9 +23,8 @@ GUARD = Path(str(files("django_raftsqlite.management") / "guard.py"))
 
 WATCHDOG = 'read -r _; kill -s TERM "$1"; sleep 5; kill -s KILL -- "-$1"'
 """Ends the process ``$1`` and its group when standard input closes, as it does when the parent is killed."""
-# In thousandths of the memory. Linux adds it to a service's share when it chooses a process to kill (proc(5)).
 OOM_SCORE = 500
-"""Added to a service's share of the memory, in thousandths, when Linux chooses a process to kill (proc(5))."""
+"""In thousandths of the memory. Linux adds it to a service's share when it chooses a process to kill (proc(5))."""
 LAST_LINES = 20
 PIPE_BYTES = 65536
 SETTLE_SECONDS = 0.3

@@ -52,8 +52,7 @@ class _Hosted:
 
 
 def _close_early_nodes(wanted: Iterable[NodeConfig]) -> None:
-    """Close the nodes that queries have opened while Django started, unless :class:`Hosting` can use them as they
-    are.
+    """Close the nodes that queries have opened while Django started, unless :class:`Hosting` can use them.
 
     A process keeps the configuration with which it first opened a node, and that may forbid hosting. A node that this
     process hosts but is not ``wanted`` is closed too, so that its own ``raft node`` can host it.

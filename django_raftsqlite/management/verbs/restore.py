@@ -108,7 +108,10 @@ def _origin(text: str) -> str:
 
 
 def _export_site(context: Context, target: Target, folder: Path) -> None:
-    """Write the state of each database into a folder. A laptop's settings have no archive, so a place counts, too."""
+    """Write the state of each database into a folder.
+
+    If the arguments name a place, databases without an archive are included too, since a laptop's settings have none.
+    """
     clusters = covered(context)
     if names_place(context) and context.options["database"] is None:
         clusters = [context.of(alias) for alias in with_data()]

@@ -37,7 +37,7 @@ WATCH_POLL_SECONDS = 1.0
 WAIT_POLL_SECONDS = 0.2
 BARRIER_SECONDS = 60.0
 FOUNDING_SECONDS = 10.0
-"""Seconds in which a follower begins if all machines run it."""
+"""The seconds for which ``--wait`` waits for a following cluster to be founded, if all machines run it."""
 OVERDUE = timedelta(minutes=1)
 
 
@@ -145,7 +145,8 @@ def _watch(context: Context) -> None:
 def _wait(context: Context, deadline: float, *, excused: bool) -> None:
     """Wait until the node is ready, and has applied what is committed by then.
 
-    ``excused``: a follower that waits for its other founders is waited for only as long as they usually take.
+    ``excused`` is true for a following cluster. If that still lacks founders after FOUNDING_SECONDS, the wait ends
+    without an error.
     """
     founded = min(monotonic() + FOUNDING_SECONDS, deadline)
     while True:

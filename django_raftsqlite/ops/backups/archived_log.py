@@ -137,10 +137,8 @@ class End(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-# Finds the end of the log that begins in ``archive``, from its newest segments and without a whole catalogue.
-# ``left`` is as for :class:`~.ownership.Owner`. The methods raise UnusableKey and PlaceError.
 class Tail:
-    """The newest segments of the log that begins in an ``archive``. Watching them needs no whole catalogue.
+    """Finds the end of the log that begins in ``archive``, from its newest segments and without a whole catalogue.
 
     ``left`` is as for :class:`~.ownership.Owner`. The methods raise UnusableKey and PlaceError.
     """

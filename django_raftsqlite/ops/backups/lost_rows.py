@@ -24,13 +24,14 @@ def _closure(rows: Iterable[Row], step: Callable[[Row], Iterable[Row]]) -> Rows:
 
 
 @cache
-# Return what the deletion of a foreign key's target does to the referring row.
-# - CASCADE: the row is deleted too.
-# - SET: ``on_delete`` gives the reference another value.
-# - PROTECT: the row cannot exist without its target, because the database has a constraint.
-# - NOTHING: the row may keep a reference to the missing target.
 def _rule(key: Any) -> str:
-    """Return what the deletion of a foreign key's target does to the row: CASCADE, SET, PROTECT or NOTHING."""
+    """Return what the deletion of a foreign key's target does to the referring row.
+
+    - CASCADE: the row is deleted too.
+    - SET: ``on_delete`` gives the reference another value.
+    - PROTECT: the row cannot exist without its target, because the database has a constraint.
+    - NOTHING: the row may keep a reference to the missing target.
+    """
     name = getattr(key.remote_field.on_delete, "__name__", "").upper()
     relations = key.related_model._meta.get_fields(include_hidden=True)
     links = [getattr(each, "field", each) for each in relations if each.many_to_many]

@@ -63,7 +63,7 @@ def _now() -> datetime.datetime:
 
 
 def _names(certificate: x509.Certificate) -> frozenset[str]:
-    """Return the names and addresses that it may speak for: what members compare with what one claims to be."""
+    """Return the host names and IP addresses in a certificate. Peers compare them with the node's own address."""
     from cryptography import x509  # noqa: PLC0415
 
     try:
@@ -91,7 +91,10 @@ def _name(where: str, path: Path, names: frozenset[str], address: str) -> Messag
 
 
 def of_privacy(alias: str, node: NodeConfig, secret_files: Iterable[Path]) -> Messages:
-    """Warn of a key or secret whose mode lets all read it. The settings are refused if other users really can."""
+    """Warn of a key or secret whose mode lets everybody read it.
+
+    If other users can really reach the file, the settings are refused instead.
+    """
     key = () if node.tls is None else (node.tls.key,)
     for path in (*key, *secret_files):
         try:

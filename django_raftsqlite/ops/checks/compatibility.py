@@ -33,7 +33,7 @@ def of_constraints(configurations: Mapping[str, Configuration]) -> Iterator[chec
 
 
 def of_decimals(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:
-    """Warn of the fields with so many places that a third does not fit."""
+    """Warn of the decimal fields with so many places that a value such as 20/3 cannot be stored exactly."""
     for alias, configuration in configurations.items():
         if configuration.round_decimals:
             continue

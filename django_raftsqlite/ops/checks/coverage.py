@@ -19,7 +19,10 @@ from ..backups.ownership import owner_of
 
 
 class Gap(NamedTuple):
-    """What is wrong with a database. If the settings have opted out, recent backups of another kind excuse that."""
+    """What is wrong with a database, and the ``advice`` for it.
+
+    ``excused_by_backups`` means that its settings turn the archive off on purpose, so that a recent backup suffices.
+    """
 
     alias: str
     text: str

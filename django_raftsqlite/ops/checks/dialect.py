@@ -11,7 +11,10 @@ from ...core.common.interruptions import raise_if_interruption
 
 
 def of_schema(connection: Any) -> list[checks.CheckMessage]:
-    """Warn of each table or view whose definitions get writes refused. An error would stop the mending migration."""
+    """Warn of each table or view whose definition makes the node refuse writes.
+
+    This is not an error, which would also stop the migration that repairs the definition.
+    """
     try:
         refused = Gateway.behind(connection).refused_writes()
     except Exception as error:  # the node may have no content yet

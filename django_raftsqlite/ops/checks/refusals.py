@@ -24,8 +24,11 @@ _passed: set[str] = set()
 def refuse_silent_faults(alias: str, settings_dict: Mapping[str, Any], configuration: Configuration) -> None:
     """Raise ImproperlyConfigured for the first such error of an alias.
 
-    A test database is left to the test runner's checks. A query at import time passes, since models are missing.
-    So does a connection that is not in ``DATABASES``, to which no model belongs.
+    Three kinds of connections are not checked:
+
+    - One to a test database, which is left to the test runner's checks.
+    - One at import time, when the models are not all loaded.
+    - One that is not in ``DATABASES``, since no model belongs to it.
     """
     if alias in _passed or settings_dict.get(TEST) or not apps.ready or alias not in connections:
         return

@@ -225,7 +225,7 @@ def _atomic_requests(alias: str, settings_dict: Mapping[str, Any], configuration
 
 
 def _init_command(alias: str, configuration: Configuration) -> Messages:
-    # What may use tables is left to the node, which has them.
+    # Only PRAGMAs are checked. Other commands may need the node's tables, which this empty database lacks.
     commands = [each for each in configuration.init_commands if each.lower().startswith("pragma")]
     if not commands:
         return

@@ -18,14 +18,11 @@ _BAD_VALUE = (ValueError, TypeError, ArithmeticError, DataError)
 
 
 @dataclass(frozen=True)
-# A model's table in one database. Both sides of a copy list their ``columns`` in the same order.
-# The columns that the target generates come last. ``codecs`` has the codec of each column, and ``fields`` its field
-# or None. ``edits`` are functions that change the source's rows where the target needs other values.
 class Table:
     """A model's table in one database. Both sides of a copy list their ``columns`` in the same order.
 
-    ``fields`` has the field of each column, or None. The columns that the target generates come last.
-    ``edits`` change the source's rows where the target needs other values.
+    The columns that the target generates come last. ``codecs`` has the codec of each column, and ``fields`` its field
+    or None. ``edits`` are functions that change the source's rows where the target needs other values.
     """
 
     engine: Engine
