@@ -13,7 +13,10 @@ IS_ON: Final = bool(os.environ.get(VARIABLE))
 
 
 def compare(compiler: Any, prepared: Sql, result: Result | None, write: Callable[[], Sql]) -> None:
-    """Raise AssertionError unless ``write``, which compiles the query in full, gives what its template has given."""
+    """Raise AssertionError if a template's statement (``prepared``) or ``result`` differs from a full compilation's.
+
+    ``write`` compiles the query in full. Parameters may differ if two full compilations differ in them too.
+    """
     full = write()
     _require_equal("SQL", prepared[0], full[0])
     if _typed(prepared[1]) != _typed(full[1]) and _typed(write()[1]) == _typed(

@@ -1,4 +1,4 @@
-"""The parts of the compilers that use a template in the place of a full compilation, while their query runs."""
+"""Mixins that let a compiler take a query's SQL from a template, instead of compiling the query in full."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ from .templates import Result, Sql, Template, entries, row_converter
 class Preparing:
     """The part that all compilers share. It comes first among their bases.
 
-    Only the SQL that the compiler itself runs comes from a template. Others who ask for SQL may also read the joins
-    that a full compilation adds to the query.
+    A template is used only while the compiler executes its query. Any other caller of ``as_sql()`` gets a full
+    compilation, since that caller may also read the joins that compiling adds to the query.
 
     A setup's compiler adds these methods:
 
-    - ``options`` returns what else its SQL depends on.
+    - ``options`` returns what the SQL depends on besides the query, such as the alias's collation.
     - ``kind_of_field`` names the type of a column, such as "integer".
     - ``converting`` calls a function under the setup's rules for values.
-    - ``finished`` makes a statement of a template's SQL and those values.
+    - ``finished`` makes a statement of a template's SQL and the converted values.
     """
 
     query: Any
@@ -39,8 +39,12 @@ class Preparing:
     finished: Callable[[str, Sequence[Any]], Sql]
 
     listed_query: type = Query
+    """The class of query that may use a template. A subclass of it may not."""
     is_recording = False
+    """True while a ``Recording`` compiles the query to make a template."""
+    # True while the compiler executes its query. Always false in a library's subclass, which so gets no template.
     _is_running = False
+    # The columns of the SELECT, if its last SQL came from a template.
     _result: Result | None = None
 
     def execute_sql(self, *args: Any, **kwargs: Any) -> Any:
@@ -79,6 +83,7 @@ class Preparing:
         return statement
 
     def _template_of(self, shape: Shape, write: Callable[[], Sql], limits: str) -> Template | None:
+        """Return the shape's template, or None if it can have none. Record a new or outdated shape first."""
         key = tuple(shape.key)
         entry = entries.get(key)
         if entry is None or not entry.models.are_unchanged():
@@ -87,11 +92,11 @@ class Preparing:
         return entry.template
 
     def _fill(self, shape: Shape) -> None:
-        """Add the query's parts to a shape. Raise Unlisted."""
+        """Add the query's parts to a shape. Raise Unlisted if a part cannot be in a template."""
         raise NotImplementedError
 
     def _with_slots(self, _shape: Shape, write: Callable[[], Sql]) -> Sql:
-        """Compile the query with a slot for each value that is stored."""
+        """Compile the query for a recording. INSERT and UPDATE first replace the fields' new values by slots."""
         return write()
 
     def _limits(self) -> str:
@@ -159,7 +164,10 @@ class PreparingUpdate(Preparing):
     listed_query: type = UpdateQuery
     to_store: Callable[[Any, Any], Any]
     _converted: dict[int, tuple[int, Any]]
-    """For the new values that have been converted, by their place in the query: that in the shape, and the result."""
+    """The new values that ``to_store`` has converted.
+
+    The key is the index in ``query.values``. The value is the index in ``Shape.values``, and the converted value.
+    """
 
     def execute_returning_sql(self, *args: Any, **kwargs: Any) -> Any:
         """Run an UPDATE with RETURNING. Django has this method since 6.0."""
@@ -170,7 +178,10 @@ class PreparingUpdate(Preparing):
         return self._prepared(partial(self._with_values, super().as_sql))  # type: ignore[misc]
 
     def _with_values(self, write: Callable[[], Sql]) -> Sql:
-        """Compile the query. A field converts its value only once, since that may use up an iterator, or warn."""
+        """Compile the query in full, reusing the values that :meth:`_fill` has converted.
+
+        A field must not convert a value twice, since a conversion may use up an iterator, or issue a warning.
+        """
         given = self.query.values
         if not self._converted:
             return write()
@@ -220,9 +231,12 @@ class PreparingUpdate(Preparing):
 
 
 class PreparingInsert(Preparing):
-    """The part of the compiler of INSERT, for one row. Several rows share the work of writing their SQL anyway.
+    """The part of the compiler of INSERT. It uses templates only for a single row.
 
-    A field's ``pre_save()`` and its conversion must run only once. ``_saved`` has the values that they have given.
+    With several rows, the work of writing the SQL is shared among them anyway.
+
+    A field's ``pre_save()`` and its conversion must run only once, even if the query is then compiled in full. So
+    ``_saved`` keeps their results by the id of the field, until ``as_sql()`` returns.
     """
 
     listed_query: type = InsertQuery

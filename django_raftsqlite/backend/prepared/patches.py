@@ -33,11 +33,14 @@ _USED: Final[tuple[type, ...]] = (
 _USUAL_KINDS: Final = frozenset(
     (type, property, classmethod, staticmethod, GetSetDescriptorType, MemberDescriptorType, type(lru_cache(id)))
 )
-"""The types of the other code that Django's classes have."""
+"""The types, besides plain functions, of the callables and descriptors in Django's classes. They are no patches."""
 
 
 def is_stock(definition: Any) -> bool:
-    """Return whether Django or this package has written a function. A wrapper may have copied another's name."""
+    """Return whether Django or this package has defined a function.
+
+    The function's globals decide, since a library's wrapper may have copied the ``__module__`` of the original.
+    """
     module = definition.__globals__.get("__name__", "") if type(definition) is FunctionType else ""
     return is_djangos_module(module) or module.startswith("django_raftsqlite.")
 
@@ -52,7 +55,10 @@ def _is_patch(attribute: Any) -> bool:
 
 
 class Watch:
-    """The attributes of some classes, as last seen. Any thread may use it without a lock."""
+    """Notices patches in some classes. Any thread may use it without a lock.
+
+    It remembers the classes' attributes, and examines them again only if one was added, removed or replaced.
+    """
 
     def __init__(self, classes: Iterable[type]) -> None:
         self._attributes = [vars(each).values() for each in classes]
@@ -70,12 +76,12 @@ class Watch:
 
 @lru_cache(maxsize=64)
 def watch_for(compiler_class: Any, operations_class: Any) -> Watch:
-    """Return the watch of Django's classes, and of the two that a connection hands out."""
+    """Return the Watch of Django's classes that write SQL, and of a connection's compiler and operations classes."""
     return Watch({compiler_class, operations_class, *(base for each in _USED for base in each.__mro__[:-1])})
 
 
 def has_stock_operations(connection: Any) -> bool:
-    """Return whether a connection's operations have no method of a project's, in their class or in the object."""
+    """Return whether ``connection.ops`` is of one of our classes, with no method replaced on the instance."""
     operations = connection.ops
     names = vars(operations).keys()
     is_ours = type(operations).__module__.startswith("django_raftsqlite.")

@@ -1,6 +1,7 @@
 """Makes the template of a shape, by compiling one of its queries with a slot in the place of each value.
 
-The slots show where each value goes. Any other parameter would be a value that the shape does not know.
+The slots come out among the compiled parameters, and so show where each value goes. Any other parameter is a value
+that the shape does not know, and that a later query could not supply. Such a shape gets no template.
 """
 
 from __future__ import annotations
@@ -25,7 +26,10 @@ _COMPARED_KINDS: Final = frozenset(
 
 
 class Recording:
-    """One compilation with slots. ``order`` gets the terms of ORDER BY, which Django finds only then."""
+    """One compilation of a query with slots in place of its values.
+
+    ``_order`` collects the terms of ORDER BY, which Django resolves only while it compiles.
+    """
 
     def __init__(self, compiler: Any, shape: Shape) -> None:
         self._compiler = compiler
@@ -35,7 +39,10 @@ class Recording:
         self._order: list[Any] = []
 
     def entry(self, write: Callable[[], Sql], limits: str) -> Entry:
-        """Return the shape's entry. ``write`` compiles the query, whose slice has the SQL ``limits``."""
+        """Return the shape's entry, which has no template if the SQL may depend on more than the shape.
+
+        ``write`` compiles the query. ``limits`` is the query's LIMIT and OFFSET clause, or empty.
+        """
         try:
             self._check_fields()
             template = self._template(*self._with_slots(write), limits)
@@ -87,7 +94,12 @@ class Recording:
         return Template(before, ending, self._places(params), result)
 
     def _places(self, params: Sequence[Any]) -> list[int]:
-        """Return the place of each parameter. Each value must be one, or it may have gone into the text."""
+        """Return, for each compiled parameter, the index of its value in ``Shape.values``.
+
+        Raise Unlisted if a parameter is not one of the shape's values. Raise it too if a value is not among the
+        parameters: Django may have written that value into the SQL, where a later query could not replace it. An
+        UPDATE's None is exempt, since the key says that the value is None.
+        """
         null = self._shape.null
         if not all(type(each) is Slot or (each is None and null is not None) for each in params):
             raise Unlisted
@@ -99,7 +111,10 @@ class Recording:
 
 
 def with_known_constants(node: Any, shape: Shape) -> Any:
-    """Return a copy of a sum whose constants know their places, also after Django has copied them again."""
+    """Return a copy of a sum in which each constant carries its place in the shape as an attribute.
+
+    ``Shape.places`` finds a node by its id, which fails once Django has copied the node. An attribute survives that.
+    """
     copy = node.copy()
     if type(node) is models.Value:
         copy.places_in_shape = shape.places[id(node)]
@@ -127,7 +142,10 @@ def _has_stock_condition(join: Any) -> bool:
 
 
 def _has_fixed_columns(model: Any) -> bool:
-    """Return whether a model's names and its order always mean the same columns. Some depend on the language."""
+    """Return whether a model's fields and ``Meta.ordering`` always resolve to the same columns.
+
+    A library's field or expression may choose its column by the active language, for example.
+    """
     meta = model._meta
     terms = (each.expression if type(each) is models.OrderBy else each for each in meta.ordering or ())
     has_plain_order = all(type(vars(each)["name"] if type(each) is models.F else each) is str for each in terms)

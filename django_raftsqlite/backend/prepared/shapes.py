@@ -19,11 +19,16 @@ from django.db.models.sql.query import Query
 from django.db.models.sql.where import WhereNode
 
 MOST_LISTED_VALUES: Final = 200
-"""The most values of an `in`. Each length is a shape, and a longer list takes its time in converting the values."""
+"""The most values in an `in` lookup that can have a template.
+
+Each length of the list is another shape. With a longer list, the time goes into converting the values, which a
+template does not save.
+"""
 _SMALL_INTEGERS: Final = range(-(2**15), 2**15)
 """The constants that give a sum no wider type than its column has."""
 _SCALARS: Final = (str, int, date, time, timedelta, UUID)
-"""The values of a lookup. The SQL for a decimal or a float depends on its digits."""
+"""The types that a listed lookup may compare with. Decimals and floats are absent: their SQL depends on the digits.
+"""
 
 _unlisted_parts: Final = attrgetter(
     *("combinator", "distinct_fields", "explain_info", "external_aliases", "subquery", "_filtered_relations"),
@@ -40,7 +45,7 @@ class Unlisted(Exception):
 
 
 class Slot:
-    """Stands for the value at a ``place`` of a shape."""
+    """Stands for ``Shape.values[place]`` while a template is recorded."""
 
     __slots__ = ("place",)
 
@@ -58,13 +63,17 @@ class Converted:
 
 
 class Shape:
-    """One query, taken apart.
+    """One query, taken apart into what decides its SQL and what only becomes parameters.
 
-    - ``key`` names fields by their ids. Whoever keeps the key must keep the ``fields``, or an id may be used again.
-    - ``values`` are the parameters.
-    - ``places`` has the range in ``values`` of each lookup and constant, by the id of that node.
-    - ``null`` is the place of a value of which the key says that it is None, if there is one.
-    - ``compared`` and ``added`` are the fields of lookups and of sums. Their types are checked once, at recording.
+    - ``key`` has all that decides the SQL: the model, tables, columns, order and kinds of lookups. Queries with equal
+      keys share a template.
+    - ``fields`` are the fields that the key names by ``id()``. Whoever keeps the key must keep them alive, or Python
+      could give one of those ids to another field.
+    - ``values`` are the parameters. A *place* is an index in this list.
+    - ``places`` has the places of each lookup's or constant's values, by the id of that node.
+    - ``null`` is the place of a None that an UPDATE assigns, if there is one. Any such place serves for all of them.
+    - ``compared`` are the fields of lookups, and ``added`` those of sums. Their types are checked only once, when the
+      template is recorded.
     """
 
     __slots__ = ("_compiler", "added", "compared", "fields", "key", "null", "places", "values")
@@ -206,7 +215,7 @@ class Shape:
         self.values.append(value)
 
     def add_assigned(self, value: Any) -> None:
-        """Add such a value of an UPDATE, in which Django may write NULL in place of a parameter."""
+        """Add an UPDATE's converted value. The key says whether it is None, for which Django may write NULL."""
         self.key.append(value is None)
         if value is None:
             self.null = len(self.values)
@@ -269,4 +278,4 @@ LOOKUPS: Final[dict[type, Callable[[Shape, Any], object]]] = {
     **dict.fromkeys((lookups.In, related_lookups.RelatedIn, lookups.Range), Shape._add_list),
     **dict.fromkeys((lookups.IsNull, related_lookups.RelatedIsNull), Shape._add_flag),
 }
-"""The listed lookups. Each has a method that adds its right side, and returns what the SQL depends on."""
+"""The listed lookups, each with the method that adds its right side to a shape, and returns its part of the key."""

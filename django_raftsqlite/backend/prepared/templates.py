@@ -15,14 +15,20 @@ from ...core.common.store import Store
 Sql: TypeAlias = tuple[str, Sequence[Any]]
 
 MOST_CHARACTERS: Final = 4_000_000
-"""The limit of the store. That is about 4,000 shapes of a model with 20 columns, and 40 MB of memory."""
+"""The size at which the store of templates is emptied, in characters of SQL plus an allowance for each key.
+
+That is about 4,000 shapes of a model with 20 columns, and 40 MB of memory.
+"""
 
 _facts_of_model: Final = attrgetter("db_table", "concrete_fields", "pk", "ordering")
 _facts_of_field: Final = attrgetter("column", "null")
 
 
 class Models:
-    """What a query's SQL has taken from its models. Some libraries and tests change a model while the site runs."""
+    """A record of the tables, columns and ordering of a query's models, as they were when its shape was recorded.
+
+    Some libraries and tests change a model while the site runs. The shape must then be recorded again.
+    """
 
     __slots__ = ("_fields", "_of_fields", "_of_models", "_options", "_without_converter")
 
@@ -43,9 +49,11 @@ class Models:
 
 
 class Converter(NamedTuple):
-    """One converter of the column at a ``place`` of a row. It is a ``function``, or else the method ``name``.
+    """One converter of the column at the index ``place`` of a row.
 
-    A method's ``owner`` is a field, or None for the operations, of which each thread's connection has its own.
+    It is either a ``function``, or the method ``name`` of ``owner``, such as a field. An ``owner`` of None stands for
+    ``connection.ops``. That object cannot be kept here, since threads share a template, and each has its own
+    connection.
     """
 
     place: int
@@ -74,7 +82,8 @@ def row_converter(converters: Sequence[Converter], connection: Any) -> Callable[
 class Result(NamedTuple):
     """What Django reads from the compiler of a SELECT after it has run, under Django's names.
 
-    ``converters`` is None if a field chooses its own, which may differ each time.
+    ``converters`` is None if Django must find them for each query: a selected expression is not a plain column, or a
+    field overrides ``get_db_converters()``, and so may return others each time.
     """
 
     select: list[Any]
@@ -88,7 +97,7 @@ class Result(NamedTuple):
 class Template(NamedTuple):
     """The SQL of a shape. A SELECT's LIMIT and OFFSET go between ``sql`` and ``ending``.
 
-    ``places`` has each parameter's place among the values of a query.
+    ``places`` has, for each parameter of the SQL, the index of its value in ``Shape.values``.
     """
 
     sql: str
@@ -98,9 +107,10 @@ class Template(NamedTuple):
 
 
 class Entry(NamedTuple):
-    """What is known of a shape while its ``models`` are unchanged. Without a ``template``, it is compiled in full.
+    """The store's record of a shape, valid while its ``models`` are unchanged.
 
-    The ``fields`` are kept because the key has their ids.
+    If ``template`` is None, the shape's queries are compiled in full. ``fields`` keeps the fields alive whose ids are
+    in the key.
     """
 
     template: Template | None
