@@ -2,8 +2,9 @@
 
 The two setups store values in different forms, so such an alias would miss rows, and write rows that others miss.
 
-Each statement costs one look at the version of the schema in this node's file. That look never waits, and never
-refuses: the file may be behind. If it raises a doubt, a read with the statement's own freshness decides.
+For each statement, the check reads the schema's version in this node's file, without waiting for the cluster. The
+file may be behind, so a mismatch there does not refuse the statement yet. The setup is then read again at the
+statement's own read level, and that answer decides. Only a queued write, which cannot wait, goes by the file alone.
 """
 
 from __future__ import annotations
@@ -65,7 +66,10 @@ def check_write(connection: Any, sql: str) -> None:
 
 
 def check_read(connection: Any, sql: str) -> None:
-    """Raise OperationalError after a read with the wrong setup. Only then has the node caught up for the read."""
+    """Raise OperationalError if a read has run with the wrong setup.
+
+    Call this after the read, since only then has the node caught up as far as the read level requires.
+    """
     if connection is None or traits(sql).verb != "SELECT":
         return
     local = _local_setup(connection.connection, newest=False)
@@ -136,7 +140,8 @@ def _local_setup(driver: Any, *, newest: bool) -> str | None:
 
 
 def _setup_of(file: Any, pool: Any) -> str | None:
-    # The version comes first. An old version with a new setup is noticed later, but the reverse is not.
+    # Read the version before the setup, in case the schema changes in between. A new setup kept under the old version
+    # is read again next time. An old setup kept under the new version would stay.
     version = file.generation, file.execute("PRAGMA main.schema_version").get
     seen = _seen.get(pool)
     if seen is None or seen.version != version:

@@ -1,7 +1,7 @@
 """The checks and conversions that PostgreSQL applies to a value on its way into a column or a statement.
 
 A plain value is checked here, in Python. Only an expression is checked in SQL. The schema has no part in this, so
-switching the setting on rebuilds no table for it.
+these checks need no rebuilt table when a database is converted to the PostgreSQL setup.
 """
 
 from __future__ import annotations

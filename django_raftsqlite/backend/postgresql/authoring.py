@@ -60,7 +60,11 @@ class Authoring:
         return self.claimed(sql, params) if reader.get() is None else (sql, params)
 
     def claimed(self, sql: str, params: Any) -> Sql:
-        """Return a whole statement, and say that it is ours."""
+        """Return a whole statement, marked so that a cursor does not read it as PostgreSQL's SQL.
+
+        While a compiler executes, the statement is added to ``own_statements``. Otherwise it gets a label, unless it
+        is portable. If the compilation has noted a refusal, the SQL carries that error instead.
+        """
         if self.compilation is not None and self.compilation.refusal is not None:
             sql = Refused(sql)
             sql.error = self.compilation.refusal

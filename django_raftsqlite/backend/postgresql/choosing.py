@@ -33,15 +33,24 @@ from .translations import Sql
 FEW_STEPS: Final = 8_000
 """A number of SQLite's steps that takes less time than Django needs to write a query."""
 _MANY_STEPS: Final = 50_000
+"""The number of SQLite's steps beyond which the plain SQL counts as slow, and so as worth longer trials."""
 _STEPS_TO_NUMBER_A_ROW: Final = 20
+"""The steps that the plain SQL of an unfiltered ``distinct(*fields)`` is credited with for each row of its table."""
 _MOST_UNSEEN_ROWS: Final = 500
-"""A trial sees only committed rows. A transaction that has written more takes no risk of a loop within a loop."""
+"""The most rows that the open transaction may have written for a trial to be trusted.
+
+A trial sees only committed rows. Above this limit, a query with joins or with one of the _NESTING shortcuts is judged
+by its plan alone, since the unseen rows could make a loop within a loop slow.
+"""
 _NESTING: Final = frozenset((Shortcut.SEMI_JOINS, Shortcut.DISTINCT))
 _ALL: Final = tuple(Shortcut)
 _SORTS: Final = frozenset(("USE TEMP B-TREE FOR ORDER BY", "USE TEMP B-TREE FOR GROUP BY"))
 
 _chosen: ContextVar[dict[str, Sql] | None] = ContextVar("chosen SQL", default=None)
-"""The choices for the running statement, which may write a subquery many times. None outside of a statement."""
+"""The SQL chosen so far for the running statement, by the repr of the SQL with all shortcuts.
+
+Django may compile one subquery many times, and the trials should run only once. None outside of a statement.
+"""
 
 
 class Choosing(SQLCompiler):
@@ -78,7 +87,12 @@ class Choosing(SQLCompiler):
         return allowed
 
     def cheapest(self, write: Callable[[], Sql], as_select: Callable[[Sql], Sql] = lambda sql: sql) -> Sql:
-        """Return the SQL of ``write`` with the shortcuts that are cheap. ``as_select`` completes it for a trial."""
+        """Return the SQL of ``write`` with the shortcuts that are cheap.
+
+        The SQL is first written with all shortcuts. While it fails its trial, they are given up one by one, in the
+        order of ``Shortcut``, or all at once if the plain SQL is quick anyway. ``as_select`` makes a SELECT for the
+        trial out of a fragment, such as a write's WHERE clause.
+        """
         if (chosen := _chosen.get()) is None:
             return write()
         sql, taken = self._written(write, _ALL)
@@ -104,7 +118,7 @@ class Choosing(SQLCompiler):
         return chosen[key]
 
     def _needs_no_trial(self, taken: set[Shortcut]) -> bool:
-        """Return whether the query leaves SQLite no worse plan than the plain one."""
+        """Return whether the query is so simple that the ``taken`` shortcuts cannot lead SQLite to a worse plan."""
         query = self.query
         if taken == {Shortcut.GROUPING}:
             return not query.where

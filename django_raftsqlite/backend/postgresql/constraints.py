@@ -1,8 +1,10 @@
 """What SQLite cannot declare: ``nulls_distinct=False``, deferrable constraints, and uses of the present time.
 
-A unique index takes each NULL for another value. So the index of ``nulls_distinct=False`` replaces NULL by a value
-that the column cannot hold, and an upsert names the same expressions. The others are refused. SQLite would accept
-the time in a constraint, an index or a generated column, and then fail each write.
+In SQLite's unique indexes, no NULL equals another. So the index of ``nulls_distinct=False`` replaces NULL by a value
+that the column cannot hold, as in `ifnull(name, x'')`, and an upsert names the same expressions.
+
+Deferrable constraints and uses of the present time are refused. SQLite would accept the time in a constraint, an
+index or a generated column, and then fail each write.
 """
 
 from __future__ import annotations
@@ -128,7 +130,10 @@ def _is_removed_later(model: Any, part: Any) -> bool:
 
 
 def refuse_clock(model: Any, part: Any = None) -> None:
-    """Raise NotSupportedError if a new part uses the time, or else any part of a new model."""
+    """Raise NotSupportedError if ``part``, a constraint, index or field, uses the present time.
+
+    Without ``part``, check all parts of the model. A part that only an old migration still has is accepted.
+    """
     for each in filter(_uses_clock, _parts(model) if part is None else [part]):
         if not _is_removed_later(model, each):
             raise NotSupportedError(_fault(model, each))

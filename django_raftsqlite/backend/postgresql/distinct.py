@@ -1,4 +1,8 @@
-"""``distinct(*fields)``, which SQLite lacks: an inner query numbers the rows of each group, and the first stay."""
+"""``distinct(*fields)``, which is PostgreSQL's DISTINCT ON, and which SQLite lacks.
+
+Rows with equal values of those fields (the *keys*) form a group. An inner query numbers the rows of each group with
+`row_number()`, and the outer query keeps those with the number 1.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +42,7 @@ def _keys(compiler: Any) -> list[Any]:
 
 
 def _ordering(compiler: Any, order_by: list[Any]) -> list[tuple[Sql, str]]:
-    """Return the SQL of each term of the order, and its direction. A term names no column of the result."""
+    """Return the SQL of each term of the order, and its direction. A selected alias is written out in full."""
     found: list[tuple[Sql, str]] = []
     for term, _ in order_by:
         for each in key_columns(sorted_by(term)):
@@ -52,7 +56,10 @@ def _ordering(compiler: Any, order_by: list[Any]) -> list[tuple[Sql, str]]:
 
 
 def _with_all_keys(ordering: list[tuple[Sql, str]], keys: list[Sql]) -> list[tuple[Sql, str]]:
-    """Return an order with the keys that it lacks at its end. As on PostgreSQL, no other term may precede a key."""
+    """Return the order with any missing keys added at its end.
+
+    As on PostgreSQL, raise ProgrammingError if another term would then come before a key.
+    """
     values = [value for value, _ in ordering]
     leading = next((place for place, value in enumerate(values) if value not in keys), None)
     if leading is not None and any(key not in values[:leading] for key in keys):

@@ -58,7 +58,10 @@ def _is_determined(node: Any, aliases: set[str]) -> bool:
 
 
 def has_real_key(model: Any, table: Any) -> bool:
-    """Return whether a table is a model's own. A view or a CTE may repeat a primary key."""
+    """Return whether the model's primary key is sure to be unique in ``table``.
+
+    That holds for a managed model's own table. A view or a CTE may have several rows with one key.
+    """
     meta = model._meta.concrete_model._meta
     return bool(meta.managed and meta.db_table == table.table_name)
 
@@ -108,7 +111,10 @@ class GroupingByKeys:
     _single: set[str]
 
     def collapse_group_by(self, expressions: Any, having: Any) -> list[Any]:  # noqa: ARG002 - Django's signature
-        """Leave out what a primary key determines. SQLite takes such a value from any row of the group."""
+        """Leave out of GROUP BY the expressions that a grouped primary key determines.
+
+        `GROUP BY book.id, book.title` becomes `GROUP BY book.id`. SQLite takes the title from any row of the group.
+        """
         columns = [column for each in expressions for column in key_columns(each) if is_column(column)]
         keys = []
         self._single = set()
@@ -126,7 +132,11 @@ class GroupingByKeys:
         return [*keys, *others]
 
     def in_index_order(self, order_by: list[Any], group_by: list[Any]) -> tuple[list[Any], list[Any]]:
-        """Return ORDER BY and GROUP BY of a slice. If both have the same terms, SQLite stops after the slice."""
+        """Give a sliced query's ORDER BY and GROUP BY the same terms, so that SQLite can stop at the slice's end.
+
+        For example, `GROUP BY id ORDER BY name` becomes `GROUP BY name, id ORDER BY name, id`, if `name` leads an
+        index and cannot be NULL. Other queries get both lists back unchanged.
+        """
         if not (self._keys and order_by) or self.query.high_mark is None or self.query.distinct:
             return order_by, group_by
         columns = [sorted_by(term) for term, _ in order_by]
@@ -154,7 +164,8 @@ def _is_extreme_of_index(node: Any, compiler: Any) -> bool:
 def source_of_extremes(compiler: Any) -> Sql | None:
     """Return FROM and WHERE if a query selects only several minima and maxima of indexed columns, or else None.
 
-    SQLite takes an extreme from the end of an index only if a SELECT has no other aggregate.
+    SQLite takes an extreme from the end of an index only if a SELECT has no other aggregate. So the compiler writes
+    each one as a subquery with this FROM and WHERE: `SELECT (SELECT MIN(a) FROM t), (SELECT MAX(a) FROM t)`.
     """
     query = compiler.query
     if query.default_cols or not query.annotations or query.group_by is not None or query.select_for_update:

@@ -2,6 +2,9 @@
 
 Django sorts the arguments of ``filter()`` by name, and PostgreSQL tests the cheapest condition first. SQLite tests
 conditions in their written order, except that it prefers those for which it has already read the columns.
+
+The protecting condition is a *guard*. The conditions are sorted by their risk of raising. Where SQLite might still
+test a guard too late, the risky condition repeats it: `CASE WHEN guard AND (condition) THEN 1 END`.
 """
 
 from __future__ import annotations
@@ -40,7 +43,9 @@ _MOST_REPEATED_VALUES: Final = 100
 
 
 class Risk(NamedTuple):
-    """How many operations of a condition can raise. A guard that is a part of a condition never has more.
+    """How many operations of a condition can raise. Conditions are sorted by this tuple.
+
+    A guard that also occurs within the condition that it protects never has the higher risk of the two.
 
     - ``partial`` counts those that fail for ordinary values, such as a division or a cast.
     - ``unknown`` counts those whose SQL is a project's own, or whose result is random.
@@ -82,8 +87,9 @@ def guarded(where: Any, compiler: Any) -> Any:
 def sealed(where: Any) -> Any:
     """Keep the repeated guards of a finished clause in force. This must follow :func:`guarded`.
 
-    Beside `kind = 1`, SQLite would replace each other `kind` by 1. It does not look for such terms beneath a COLLATE,
-    and yet finds them there for an index.
+    If a clause has the term `kind = 1`, SQLite replaces `kind` by 1 in the other terms. A repeated guard `kind = 1`
+    would then always be true. So the clause is wrapped in a COLLATE, beneath which SQLite makes no such replacement,
+    but still finds the terms that an index can serve.
     """
     if not any(type(each) is _Guarded for each in conditions_of(where, AND, OR)):
         return where
@@ -169,9 +175,10 @@ def _may_be_repeated(condition: Any) -> bool:
 
 
 def _behind(guards: list[Any], condition: Any, compiler: Any, *, is_branch: bool = False) -> Any:
-    """Return a condition that repeats the guards which need further columns, or a subquery.
+    """Return ``condition``, wrapped so that it first repeats the ``guards`` that SQLite might test after it.
 
-    A branch of an OR repeats all guards, since SQLite tests it first if it finds the branch's rows by an index.
+    Those are the guards that have a subquery, or read a column that the condition does not. A branch of an OR repeats
+    all guards, since SQLite tests the branch first if it finds the branch's rows by an index.
     """
     risk = risk_of(condition)
     if not risk.partial or risk.unknown or condition.contains_aggregate or condition.contains_over_clause:

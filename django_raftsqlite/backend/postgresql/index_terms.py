@@ -1,7 +1,8 @@
 """The indexes that a model declares, and the terms of a WHERE clause without which SQLite would not use them.
 
-Such a term follows from a lookup and stands beside it, so it changes no answer. The lookup's own text stays, because
-SQLite uses a partial index only for a query that repeats the index's condition.
+For example, Django writes `WHERE active` for ``filter(active=True)``. If that column has an index, `AND active = 1`
+is added. Such a term follows from its lookup, so it changes no answer. The lookup's own SQL stays, because SQLite
+uses a partial index only for a query that repeats the index's condition.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ class Indexes(NamedTuple):
     """The B-tree indexes of a model, by the names of its fields."""
 
     keys: list[list[str | None]]
-    """The columns of each index on all rows. None stands for an expression."""
+    """The columns of each index that is not partial. None stands for an expression."""
     plain: set[str]
     """The fields that are a column of any index."""
     upper: set[str]
@@ -91,7 +92,10 @@ def conditions_of(node: Any, *connectors: str) -> Iterator[Any]:
 
 
 def lead_an_index(columns: list[Any], where: Any) -> bool:
-    """Return whether an index begins with these columns of one table, apart from those that ``where`` fixes."""
+    """Return whether an index begins with these columns of one table, in any order.
+
+    Columns that ``where`` tests for equality are skipped: with `WHERE a = 1`, the column b leads an index on (a, b).
+    """
     if not all(is_column(each) and each.alias == columns[0].alias for each in columns):
         return False
     wanted = {each.target.name for each in columns}

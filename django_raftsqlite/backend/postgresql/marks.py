@@ -38,6 +38,7 @@ def translations(node: Any, compiler: Any) -> tuple[Translation, ...]:
 
 
 def _refuse_the_rest(node: Any, compiler: Any) -> None:
+    """Refuse a node for which no translation gave SQL, if it is in a query and its operands' types are certain."""
     operands = [each for each in node.get_source_expressions() if each is not None]
     if _is_query(compiler) and all(map(_has_known_type, operands)):
         raise _refusal_of_types(node, operands, compiler)

@@ -27,7 +27,10 @@ from .expressions.sql import fill
 from .translations import Sql
 
 RECHECK: Final = "/* recheck */("
-"""The beginning of a candidate's test that makes a search vector. A trial lets all candidates pass without it."""
+"""Opens the parentheses around a test that computes a search vector for each row that an index has found.
+
+A trial replaces it by `coalesce(1, `, so that every such row passes, and the slow test does not run.
+"""
 FEW_ROWS: Final = 200
 """A number of candidates that slows no query noticeably."""
 _STEPS_PER_ROW: Final = 15
@@ -55,7 +58,11 @@ class Trial:
 
     @cached_property
     def python_calls(self) -> list[Call]:
-        """The calls of functions in Python, whose time no step shows. The key of a text is cheap, and is left out."""
+        """The calls of SQL functions that are written in Python. The count of SQLite's steps does not show their
+        time.
+
+        The function that computes a text's sort key is cheap, and is left out.
+        """
         registered = self._reader.registry.registered
         named = (each for each in calls_in(self._sql) if each.name not in {"", EN_US})
         return [each for each in named if registered(each.name, len(each.arguments)) or registered(each.name, -1)]
@@ -88,7 +95,7 @@ class Trial:
             cursor.close(True)
 
     def count(self, steps: int) -> float | None:
-        """Return the number of rows, which is infinite if SQLite needs more steps, or None after an error."""
+        """Return the number of rows: infinity if SQLite needs more than ``steps`` steps, or None after an error."""
         for sql in dict.fromkeys((self._without_results, self._sql)):
             try:
                 self._reader.set_progress_handler(lambda: True, min(steps, _MOST_STEPS), id=Trial)

@@ -72,7 +72,11 @@ def _keys(query: Any, outer_query: Any) -> tuple[Any, Any] | None:
 
 
 def _term(query: Any, compiler: Any, others: list[Any]) -> OwnCondition | None:
-    """Return the term for a subquery, if indexes find its rows, and the outer query's ``others`` leave many."""
+    """Return the IN term for a subquery, or None if it would not help.
+
+    It helps if indexes find the subquery's rows, and the outer query's own filters (``others``) do not already reduce
+    that query to FEW_ROWS by an index.
+    """
     filters = [each for each in conditions_of(query.where, AND) if _is_filter(each, query)]
     if not filters or (keys := _keys(query, compiler.query)) is None:
         return None

@@ -55,7 +55,7 @@ class KnowingForms:
 
 @contextmanager
 def _selecting_exactly(*queries: Any) -> Iterator[None]:
-    # The SQL that others ask a query for, to build on it, must have numbers.
+    # The flag is set only for the block. Other callers build on a query's SQL, and need ordinary numbers in it.
     for query in queries:
         query.selects_exactly = True
     try:
