@@ -69,7 +69,7 @@ migration_lock.install()  # here, since a project may lack the app
 register_checks()
 guard_storages()
 
-# Django's parsers, which take a little more than ISO 8601; the tables are the driver's own.
+# Django's parsers accept a little more than ISO 8601. Registering them with our driver does not affect sqlite3.
 for _declared, _parse in (
     ("date", parse_date),
     ("time", parse_time),
@@ -112,22 +112,30 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
     """The locale by which the ORM sorts text, or None for the order of code points."""
 
     behind: str | None = None
-    """Why this node could not catch up before `migrate` read the applied migrations, or None if it could."""
+    """The error that kept this node from catching up before `migrate` read the applied migrations, or None.
+
+    While it is set, the schema editor refuses to execute anything.
+    """
 
     own_statements: list[tuple[str, Any]] | None = None
     """While a compiler or the schema editor runs SQL, that SQL with its parameters; see ``backend/own_sql.py``."""
 
-    _fences: tuple[Any, ...] = ()  # the locks that this thread's writes require, as in Held.atomic()
-    _prepare: Callable[..., Any] | None = None  # what the setup makes of a site's own statement
+    # The named locks that must still be held for this connection's writes to commit, as within Held.atomic().
+    _fences: tuple[Any, ...] = ()
+    # Translates a site's own SQL from PostgreSQL's dialect. None in the SQLite setup.
+    _prepare: Callable[..., Any] | None = None
+    # This setup's schema editor. schema_editor() combines it with a SchemaEditorClass that a project has set.
     _own_editor = DatabaseSchemaEditor
     _has_begun = False  # whether it was atomic() that last turned autocommit off
+    # The driver's count of changed rows (total_changes) when the outermost atomic() block began.
     _changes_at_begin = 0
     _is_ensuring = False  # whether Django's ensure_connection() is running
-    _only_connects = False  # whether Django itself asks for the connection, and so needs no answer of the cluster
+    # True within _without_cluster(): ensure_connection() and is_usable() then do not wait for the cluster.
+    _only_connects = False
     _configured: tuple[dict[str, Any], Configuration] | None = None  # a copy of the settings, and what they say
 
     def __init__(self, settings_dict: dict[str, Any], alias: str = "default") -> None:
-        # A fault is raised when the alias is used or checked: a command that does neither should run.
+        # Wrong settings raise only when the alias is used or checked, so that a command that does neither can run.
         with contextlib.suppress(ImproperlyConfigured):
             complete(alias, settings_dict)
         options = settings_dict.get("OPTIONS")
@@ -178,9 +186,10 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         return self._without_cluster(super().get_autocommit)
 
     def _without_cluster(self, method: Callable[..., _T], *arguments: Any) -> _T:
-        """Call a method of Django's, in which a connection is there and usable as soon as it is open.
+        """Call a method of Django's, during which an open connection counts as usable without asking the cluster.
 
-        Django asks before each statement and each request. Not all of those need a majority, and none may wait twice.
+        Django checks the connection before each statement and each request. Some of those need no quorum. The others
+        wait for the cluster when their query runs, and must not wait here as well.
         """
         before = self._only_connects
         try:
@@ -232,11 +241,11 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
     def get_new_connection(self, conn_params: dict[str, Any]) -> dbapi.Connection:
         configuration: Configuration = conn_params["configuration"]
         refuse_silent_faults(self.alias, self.settings_dict, configuration)
-        self.__dict__.setdefault("transaction_mode", configuration.transaction_mode)  # spares it another look
+        self.__dict__.setdefault("transaction_mode", configuration.transaction_mode)  # fills the cached property
         usage = AliasUsage(self.alias, configuration.reads, configuration.node, configuration.original)
         committed: Callable[[], None] = usage.committed
         if self.compatibility == "postgresql":
-            # Other aliases need none of it.
+            # Imported here, since the SQLite setup does not need the module.
             from .backend.postgresql.inverted.maintenance import waking  # noqa: PLC0415
 
             committed = waking(committed, configuration.node, self.settings_dict)
@@ -255,7 +264,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
             connection._imitate_psycopg()
         if configuration.transaction_mode not in {"IMMEDIATE", "EXCLUSIVE"}:
             connection.relax_immediate()
-        # A write that passed a TestCase's transaction would outlast the test's rollback.
+        # A TestCase's transaction never yields the write lock: another's write would outlast the test's rollback.
         connection.keep_turn_while(partial(begun_by_test_case, self.atomic_blocks))
         connection.imitate_commits_when(partial(only_test_case_blocks, self.atomic_blocks))
         setup = ["PRAGMA foreign_keys = ON", *configuration.init_commands]
@@ -306,7 +315,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
 
     def _start_transaction_under_autocommit(self) -> None:
         self._changes_at_begin = self.connection.total_changes
-        self.outbox.discard()  # what an interruption has left
+        self.outbox.discard()  # an interrupted transaction may have left entries
         was_open = self.connection.in_transaction
         try:
             super()._start_transaction_under_autocommit()  # type: ignore[misc]
@@ -336,7 +345,10 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
             raise
 
     def _end_by_hand(self) -> None:
-        """Turn autocommit on again outside ``atomic()``. The driver commits what is open."""
+        """Turn autocommit on again outside ``atomic()``. The driver commits an open transaction.
+
+        In the PostgreSQL setup, raise ProgrammingError instead if that transaction has written.
+        """
         if self._has_manual_writes():
             raise ProgrammingError("A transaction is open: call commit() or rollback() before set_autocommit(True).")
         self._without_cluster(super().set_autocommit, True)
@@ -421,6 +433,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
 
     @contextlib.contextmanager
     def _told_later(self) -> Iterator[None]:
+        """Suppress the block's error if the transaction is lost. The next statement or COMMIT reports that."""
         try:
             yield
         except Error:
@@ -491,8 +504,8 @@ class CursorWrapper(dbapi.Cursor):
     wrapper: DatabaseWrapper | None = None
     """Django's connection, whose setup the database must have."""
     fields: Sequence[Any] = ()
-    """The types of the result's columns, if the reader has given them psycopg's values."""
-    _fetched: Iterator[int] | None = None  # counts the rows of a site's SELECT
+    """A field for the type of each column of the result, if the PostgreSQL setup has translated a site's own SQL."""
+    _fetched: Iterator[int] | None = None  # counts the fetched rows of a site's own SQL, for rowcount
 
     def execute(self, query: str, params: Any = None) -> CursorWrapper:
         wrapper = self.wrapper
@@ -521,7 +534,7 @@ class CursorWrapper(dbapi.Cursor):
 
     @cached_property
     def rowcount(self) -> int:  # type: ignore[override]
-        """The number of a SELECT's rows, as with psycopg. It fetches them all, and so is found only on demand."""
+        """The number of a SELECT's rows, as with psycopg. Counting fetches all rows, so it is done only on demand."""
         if self._fetched is None:
             return -1
         rest = list(self._rows)
@@ -540,7 +553,7 @@ class CursorWrapper(dbapi.Cursor):
             super().execute(sql, values)
             check_read(wrapper, query)
         except BaseException:
-            self._discard_rows()  # which would keep a snapshot, or come from a database of the other setup
+            self._discard_rows()  # unread rows would keep a snapshot open, or may come from the wrong setup
             raise
         return self
 
@@ -548,7 +561,7 @@ class CursorWrapper(dbapi.Cursor):
         wrapper = self.wrapper
         if wrapper is None or wrapper._prepare is None or is_own(wrapper, query, param_list):
             return self._execute_many(query, param_list)
-        # Parameters of other types may need other SQL.
+        # The translation may depend on the parameters' types. Consecutive rows with the same SQL run together.
         prepared = (wrapper._prepare(query, params, wrapper) for params in param_list)
         rowcount = 0
         for sql, same in groupby(prepared, attrgetter("sql")):
@@ -577,7 +590,7 @@ class CursorWrapper(dbapi.Cursor):
 
 
 def _copied(value: Any) -> Any:
-    """Return a copy of nested dictionaries and lists. Other objects in the settings may not allow one."""
+    """Return a copy of nested dictionaries and lists. Other objects are shared, since some cannot be copied."""
     if isinstance(value, dict):
         return {key: _copied(each) for key, each in value.items()}
     return list(value) if isinstance(value, list) else value

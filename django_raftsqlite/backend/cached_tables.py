@@ -1,6 +1,7 @@
 """Refuses the writes that django-cachalot would miss, because they pass no cursor of Django's.
 
-To invalidate its cache here would be no cure. A queued write takes effect later, perhaps after its process has ended.
+Invalidating cachalot's cache at the call would not help: a queued write takes effect later, perhaps after its process
+has ended.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from ..core.sqlite.text import folded, names, target_table, traits
 
 
 class CachedTables:
-    """The tables of a database whose queries django-cachalot may cache. False if there are none.
+    """The tables of a database whose queries django-cachalot may cache. The object is false if there are none.
 
     ``CACHALOT_ENABLED`` does not count, since another process may have it on.
     """

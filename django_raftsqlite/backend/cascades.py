@@ -21,11 +21,16 @@ Row = tuple[Any, Any]
 
 _DB_CASCADE: Final = getattr(models, "DB_CASCADE", object())  # since Django 6.1
 _LINKS_PER_STEP: Final = 200
+"""The rows of a chain that one step deletes. SQLite's cascade within a step stays well below its depth of 1,000."""
 _KEYS_PER_STATEMENT: Final = 5_000
 
 
 class FollowingChains:
-    """The part of the compiler of DELETE that lets a cascade of any length pass."""
+    """The part of the compiler of DELETE that allows a cascade of any depth.
+
+    The ordinary DELETE runs first, in a savepoint. If SQLite finds the cascade too deep, the chains are deleted in
+    steps instead, beginning at their far ends.
+    """
 
     query: Any
     connection: Any
@@ -81,6 +86,7 @@ def _reached(model: Any) -> set[Any]:
 
 @lru_cache(maxsize=1024)
 def _leads_to_chain(model: Any) -> bool:
+    """Return whether a cascade from a model reaches a cycle of foreign keys, so that its depth has no bound."""
     return hasattr(models, "DB_CASCADE") and any(each in _reached(each) for each in _reached(model))
 
 

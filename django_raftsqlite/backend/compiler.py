@@ -23,7 +23,10 @@ from ..core.common.authorship import is_djangos
 __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInsertCompiler", "SQLUpdateCompiler"]
 
 _LONGEST_CHAIN: Final = 64
-"""The most conditions in a row. Each adds a level to an expression, and SQLite allows 1,000 with all subqueries."""
+"""The most conditions that are joined by AND or OR without parentheses.
+
+Each adds a level to SQLite's tree of the expression, which may be 1,000 levels deep, including subqueries.
+"""
 _MAY_BE_LONG: Final[Any] = (WhereNode, Aggregate, TupleIn)
 Parameters: Any = tuple if django.VERSION >= (6, 0) else list
 """The type in which Django's own expressions return parameters. Custom lookups add such sequences with `+`."""
@@ -57,14 +60,14 @@ class WithinLimits(compiler.SQLCompiler):
         return super().compile(regrouped(node) if getattr(self.query, "alias_cols", True) else node)
 
     def get_converters(self, expressions: Any) -> Any:
-        # Django skips None, but for any other column it asks the field and each class of the operations.
+        # Django looks for no converters for None. For a column, it would ask the field and each class of operations.
         method = self.connection.ops.get_db_converters
         if method.__module__.startswith("django_raftsqlite.") or is_djangos(method):
             expressions = [None if _needs_no_converter(each) else each for each in expressions]
         return super().get_converters(expressions)
 
     def _among_rows(self, columns: list[Any], rows: Any) -> Any:
-        """Return the SQL that finds prefetched or composite keys, for each of which Django 5.2 would write an OR."""
+        """Return `(a, b) IN (...)` for many prefetched or composite keys, where Django 5.2 writes an OR for each."""
         rows = [row for row in rows if None not in row]
         if not rows:
             raise EmptyResultSet
@@ -106,7 +109,10 @@ class InsertingPlainRows(compiler.SQLInsertCompiler):
     """The part that both setups' compilers of INSERT share."""
 
     def pre_save_val(self, field: Any, obj: Any) -> Any:
-        """Draw a UUID7 here, in the order of the rows. Those of the SQL function are random within a millisecond."""
+        """Generate a UUID7 in Python, so that the ids rise in the order of the rows.
+
+        The SQL function's ids have a random order within a millisecond.
+        """
         value: Any = super().pre_save_val(field, obj)
         if _UUID7 is None or not isinstance(field, models.UUIDField):
             return value
@@ -115,7 +121,7 @@ class InsertingPlainRows(compiler.SQLInsertCompiler):
         return vars(uuid)["uuid7"]() if is_plain else value
 
     def assemble_as_sql(self, fields: Any, value_rows: Any) -> Any:
-        """Return each row's placeholders and parameters. Django makes several calls for each value."""
+        """Return each row's placeholders and parameters. Plain values skip Django's several calls for each value."""
         is_plain = _PLAIN_VALUES.issuperset(map(type, chain.from_iterable(value_rows)))
         if is_plain and not any(map(has_own_placeholder, fields)):
             return [("%s",) * len(fields)] * len(value_rows), value_rows

@@ -20,7 +20,10 @@ __all__ = ["AliasUsage", "UserSession", "before_read", "reads", "used_databases"
 
 
 class _Setting(NamedTuple):
-    """One block's settings. None means the alias's own ``max_staleness``, or the user's own ``seen`` state."""
+    """The arguments of one ``reads()`` block.
+
+    If ``max_staleness`` is None, the alias's option applies. If ``seen`` is None, the UserSession's states apply.
+    """
 
     level: Level
     max_staleness: float | None
@@ -109,7 +112,7 @@ class reads:
         _current.set(_Frame(MappingProxyType(settings), outer))
 
     def __exit__(self, *exc_info: object) -> None:
-        # The frame itself knows what is around it; a token per instance would break when threads share one.
+        # The frame links to the outer one. A ContextVar's token on self would break if threads share the instance.
         frame = _current.get()
         assert frame is not None, "left a block that was never entered in this context"
         _current.set(frame.outer)
@@ -199,7 +202,8 @@ before_read: list[Callable[[str, Level], None]] = []
 class AliasUsage:
     """Gives a connection its read level, and records its writes. ``default`` is the level from the settings.
 
-    A read-only alias has its own level, but tokens and the cache know its database as ``original``.
+    For a read-only alias, ``original`` is the alias whose node it uses. The read-only alias has its own read level,
+    but session tokens and the cache know its database under the name ``original``.
     """
 
     def __init__(self, alias: str, default: Freshness, node: NodeConfig, original: str | None = None) -> None:

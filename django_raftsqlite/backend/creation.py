@@ -49,6 +49,7 @@ class DatabaseCreation(SQLiteDatabaseCreation):
 
     def __init__(self, connection: Any) -> None:
         super().__init__(connection)
+        # For each create_test_db() that is not yet undone, the earlier values of the TEST mark and of TEST["NAME"].
         self._outer: list[tuple[bool | None, Any]] = []
         test = connection.settings_dict.get("TEST", {})
         if connection.alias == DEFAULT_DB_ALIAS and _VARIABLE in os.environ and not test.get("NAME"):
@@ -225,5 +226,5 @@ def _copy(source: Path, target: Path) -> None:
     with closing(reader), closing(UnhookedConnection(str(target))) as writer:
         with writer.backup("main", reader, "main") as backup:
             backup.step()
-        # The copy's log starts empty, so that it may not claim to have applied anything.
+        # The copy's log starts empty, so the copy must not keep the source's record of applied entries.
         drop_internal_tables(writer)

@@ -27,7 +27,7 @@ class DatabaseFeatures(SQLiteDatabaseFeatures):
     has_select_for_update_of = True
     has_select_for_no_key_update = True
 
-    # Known, where Django's module tries it out, which needs a leader.
+    # Django finds these two out by running queries, which would need a leader.
     supports_json_field = True
     supports_transactions = True
 

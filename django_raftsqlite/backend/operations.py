@@ -83,8 +83,8 @@ class DatabaseOperations(SQLiteDatabaseOperations):
         return min(size, _UPDATE_BATCH) if is_update else size
 
     def _quote_params_for_last_executed_query(self, params: Sequence[Any]) -> tuple[str, ...]:
-        # Django asks SQLite's QUOTE(), with DEBUG on after every statement: here that would be one more read of the
-        # transaction, and fail once the transaction is lost, hiding why.
+        # With DEBUG on, Django runs SQLite's QUOTE() after every statement. Here that would be one more read in the
+        # transaction. If the transaction is lost, that read would fail, and its error would hide the original one.
         return tuple(_quoted(adapt(param)) for param in params)
 
     def convert_datetimefield_value(self, value: Any, expression: Any, connection: Any) -> Any:

@@ -1,7 +1,8 @@
 """Tells SQL that was written for SQLite from a site's SQL, which the PostgreSQL setup reads as PostgreSQL's.
 
-A site says so by the comment :data:`MARK`. Our compilers and our schema editor say so on the connection, while their
-statement runs. A wrapper around the cursor may meanwhile change that statement, or run one of its own.
+A site marks SQL as SQLite's with the comment :data:`MARK`. Our compilers and our schema editor instead list their
+statement in the connection's ``own_statements`` while it runs. A mere flag would not do, since a wrapper around the
+cursor may meanwhile run a statement of its own.
 """
 
 from __future__ import annotations
@@ -25,7 +26,8 @@ def is_marked(sql: str) -> bool:
 def is_own(connection: Any, sql: str, params: Any) -> bool:
     """Return whether a cursor's statement is one of the connection's ``own_statements``.
 
-    A wrapper that adds a comment keeps the text within its own. One that rewrites the text keeps the parameters.
+    A wrapper around the cursor may have changed the statement. If the wrapper added a comment, our SQL is still a
+    substring of ``sql``. If it rewrote the SQL, ``params`` is still the same object.
     """
     for own_sql, own_params in connection.own_statements or ():
         if own_sql is sql or (params is own_params and params is not None) or own_sql in str(sql):
@@ -35,7 +37,7 @@ def is_own(connection: Any, sql: str, params: Any) -> bool:
 
 @contextmanager
 def running_own(connection: Any, sql: str = "", params: Any = None) -> Iterator[None]:
-    """Say that a statement which the block runs is ours. Without ``sql``, say so of all its statements."""
+    """Within the block, let ``sql`` run untranslated, as SQLite's SQL. Without ``sql``, all statements run so."""
     before = getattr(connection, "own_statements", None)
     connection.own_statements = [(sql, params)]
     try:

@@ -27,7 +27,10 @@ Errors = type[BaseException] | tuple[type[BaseException], ...]
 
 FIRST_PAUSE = 0.01
 LONGEST_PAUSE = 1.0
-"""Seconds. The pause before an attempt is drawn between 0 and a bound that doubles each time ("full jitter")."""
+"""The first and the highest bound of the pause between two attempts, in seconds.
+
+The pause is drawn between 0 and a bound that doubles after each attempt ("full jitter").
+"""
 
 _current: ContextVar[Attempt | None] = ContextVar("django_raftsqlite.retry", default=None)
 
@@ -113,7 +116,7 @@ class retry:
     def _attempts(self) -> Iterator[Attempt]:
         ids = RetriedIds()
         for number in range(1, self.attempts + 1):
-            # Looked at again: the attempt itself may stand within the block that it should repeat.
+            # The attempt checks again on entry: the loop's body may have opened atomic() around `with attempt`.
             attempt = Attempt(self, number, self._refuse_within_a_transaction, ids)
             yield attempt
             if not attempt.failed:

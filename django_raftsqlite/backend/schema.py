@@ -53,7 +53,7 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
 
     written: WrittenTables | None = None
     drops_dependents = False
-    """Whether a deleted model takes along the views and foreign keys that need its table, as on PostgreSQL."""
+    """Whether deleting a model also drops the views and foreign keys that need its table, as on PostgreSQL."""
     skips_foreign_sql = False
     """Whether a migration may get past SQL that only PostgreSQL understands."""
     being_removed: frozenset[str] = frozenset()
@@ -70,7 +70,7 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
     runs_own_sql = False
     _rebuild: Rebuild | None = None
     _missing_companions: list[Companion] | None = None
-    """What was missing before the first statement, or None until that runs."""
+    """The collation's indexes that were missing before this editor's first statement. None until that statement."""
     _deleted_tables: tuple[str, ...] = ()
 
     def __enter__(self):
@@ -128,14 +128,17 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
             self.connection.enable_constraint_checking()
 
     def _checking_first(self, execute: Any, sql: str, *others: Any) -> Any:
-        """Check a migration before Django records it. Without a transaction, a failure would not undo the record."""
+        """Check the foreign keys of a non-atomic migration before Django records it as applied.
+
+        Without a transaction, a later failure of the check would not undo that record.
+        """
         if sql.startswith('INSERT INTO "django_migrations"') and self.written and not self.written.recorded_migration:
             self._finish()
             self.written.names.clear()
         return execute(sql, *others)
 
     def _finish(self) -> None:
-        """Run the last statements. Raise IntegrityError for orphans."""
+        """Run the deferred SQL, and check the foreign keys. Raise IntegrityError if a row refers to a missing one."""
         self.run_deferred_sql()
         for table in self._deleted_tables:
             drop_references(self, table)
@@ -194,7 +197,7 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
         return getattr(self.connection, "compatibility", None) == "sqlite" and isinstance(field, DecimalField)
 
     def _fill_with_rounded_default(self, model: Any, field: Any, column: str, *, only_null: bool) -> None:
-        """Give existing rows the value of new ones, if the schema's ``db_default`` has too many places."""
+        """Give existing rows the rounded default that new rows get, if ``db_default`` has too many decimal places."""
         if not (self._rounds_default(field) and field.has_db_default()):
             return
         from .lossless.assignment import rounded_db_default  # noqa: PLC0415 - the same
