@@ -37,13 +37,14 @@ from .lookups import Search, reader_of
 from .pending_list import FEW_PENDING
 
 _MAX_SEARCHES: Final = 32
+"""The most searches in one WHERE clause. A clause with more uses no inverted index."""
 
 SHARE: Final = 0.2
 """The share of a table's rows above which a scan is faster, unless the test of a row calls Python."""
 _SLOW: Final = 30
 """The number of candidates that can be listed in the time of one test in Python."""
 _FETCH: Final = 20
-"""The same for the time in which a row is fetched."""
+"""The number of candidates that can be listed in the time that fetching one row takes."""
 _FEW_ENTRIES: Final = 200
 _SIZES: Final = f"""SELECT json_group_array((
     SELECT iif(count(*) < ?1, total(count), 9e999) FROM (
@@ -54,9 +55,12 @@ _SIZES: Final = f"""SELECT json_group_array((
 
 
 class Plan(NamedTuple):
-    """The candidates, at most so many ``rows``, that occur at ``least`` so often in ``ranges`` of this ``size``.
+    """How a search finds its candidates in an index.
 
-    Each candidate occurs in one of the ``rarest`` ranges.
+    - ``ranges`` are the ranges of keys to read, and ``size`` is the number of primary keys that they list in all.
+    - A row is a candidate if it occurs in them at ``least`` so many times.
+    - ``rarest`` are the ranges of which each candidate occurs in at least one.
+    - ``rows`` is an upper bound of the number of candidates.
     """
 
     ranges: list[Range]
@@ -70,9 +74,11 @@ _SCAN: Final = Plan([], 0, inf, inf, [])
 
 
 def _plan(compiler: Any, reader: SQLiteConnection, required: list[Any], index: Index, search: Search) -> Plan | None:
-    """Return a search's plan, or None if the query, whose rows must meet the ``required`` conditions, needs none.
+    """Return a search's plan, or None if the query is better off without the index.
 
-    SQLite takes any list of candidates for short, and would prefer it to a much better index.
+    That is so if there are too many candidates, or if ordinary indexes find few rows for the query's other conditions
+    (``required``). SQLite cannot decide this: it assumes that any list of candidates is short, and would prefer the
+    list to a much better index.
     """
     others = Probe(compiler, reader, required)
     look_up = looking_up(reader)
@@ -110,7 +116,11 @@ def _indexed_order(query: Any) -> str | None:
 
 
 def _would_test_too_many(query: Any, candidates: float, rows: int) -> bool:
-    """Return whether candidates should only filter a scan that ends with the slice. To sort them, all are tested."""
+    """Return whether the candidates should only filter a scan in the query's order, and not drive the query.
+
+    Such a scan ends with the slice. A query that starts from the candidates must test them all before it can sort
+    them.
+    """
     order = _indexed_order(query)
     if order is None or order in {"pk", query.get_meta().pk.name}:
         return False
@@ -132,7 +142,8 @@ def _chosen(need: Need | Range, sizes: Mapping[Range, float], cost: int) -> Plan
     if not 0 < need.least <= len(need.parts):
         return _SCAN
     parts = sorted((_chosen(part, sizes, cost) for part in need.parts), key=lambda plan: plan.size)
-    # A matching row may lack so many parts. Among any more than that, it has at least the rest.
+    # A matching row may lack up to `spare` parts. So among any spare + n parts, it has at least n. For example, if it
+    # needs 3 of 5 words, it has at least one of the 3 rarest.
     spare = len(parts) - need.least
     chosen = parts[: spare + 1]
     rows = expected = sum(part.rows for part in chosen)

@@ -1,7 +1,11 @@
 """Files rows under their keys: the pending rows of an index, and all rows for a build.
 
-Each step reads one snapshot of committed state. Its writes apply only while the lineage and the index's revision are
-those that it knows. So nobody else has removed a pending row meanwhile, and an equal stamp means an unchanged row.
+To *file* a row is to write its entries into the index. A build *walks* through the whole table in the order of the
+primary key.
+
+Each step reads one snapshot of committed state. Its writes apply only if the lineage and the index's revision are
+still those that it has read. So nobody else has removed a pending row meanwhile. A pending row whose stamp is still
+the one that the step read has therefore not changed, and can leave the list.
 """
 
 from __future__ import annotations
@@ -23,15 +27,18 @@ from .catalog import ENTRIES, INDEXES, PENDING, Build, Definition, Index, LookUp
 from .keys import keys_of
 
 FEW_PENDING: Final = 100
-"""The number of pending rows from which they are filed."""
+"""Pending rows are filed once there are at least this many."""
 BATCH_ROWS: Final = 20_000
 BATCH_BYTES: Final = 4 * 1024 * 1024
 """The limits of the rows that one step reads. Larger batches make a smaller index, and take more memory."""
 WRITE_BYTES: Final = 96 * 1024
 SWEPT_ENTRIES: Final = 3000
-"""The limits of one write, for which other writers wait."""
+"""The limits of one write: the bytes of entries that it adds, and the entries or pending rows that it deletes.
+
+Other writers wait for such a write, so it must be short.
+"""
 WORN: Final = 1.4
-"""The multiple of its fresh size at which an index is built again."""
+"""An index is built again once it has grown to this multiple of the size that its build's walk wrote."""
 
 _ENTRY_BYTES: Final = 700
 """The usual size of a full entry. SQLite would read an entry that overflows its page in each comparison."""
@@ -65,9 +72,10 @@ _dump: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encod
 
 @dataclass(frozen=True)
 class Step:
-    """The indexing of at most so many ``rows``: pending ones, or those that the unfinished build ``walks`` to next.
+    """One step of an index's maintenance, which files at most ``rows`` rows.
 
-    A step that ``clears`` gives up all builds and all pending rows, before a walk.
+    If ``walks`` is true, they are the next rows of the unfinished build's walk. Otherwise they are pending rows. If
+    ``clears`` is true, the step files nothing: it drops all builds and all pending rows, and a new walk follows.
     """
 
     index: Index
@@ -154,7 +162,10 @@ class Filer:
             return True
 
     def _clear(self, step: Step, lineage: bytes) -> None:
-        """Forget the pending rows, and begin a build. Its walk finds those that exist, but would settle no others."""
+        """Delete the pending rows, and begin a new build.
+
+        The build's walk files each row that exists. It would never reach a deleted row, which would so stay pending.
+        """
         index = step.index
         for left in range(step.rows, 0, -SWEPT_ENTRIES):
             with self._unchanged(index, lineage) as look_up:
@@ -211,7 +222,10 @@ class Filer:
         yield entries, size
 
     def _file(self, step: Step, lineage: bytes, rows: list[Any], *, is_last: bool) -> None:
-        """Write the entries. They are only surplus until the last write, which records that the rows are filed."""
+        """Write the rows' entries, in one or more writes. Only the last one records that the rows are filed.
+
+        If the step ends before that, the entries so far are merely surplus, which does no harm.
+        """
         index = step.index
         writes = list(self._entries(step.index.definition.term.kind, rows))
         roles = ["building"] if step.walks else ["serving", "building"]
