@@ -29,7 +29,11 @@ def literal_sql(connection: Any, query: Any, expression: Any) -> str:
 
 
 def _limits(field: Any) -> tuple[float, ...]:
-    """Return the sizes of a column's type."""
+    """Return the two limits of a column's type. If either shrinks, stored values may no longer fit.
+
+    For a decimal, they are its digits after and before the point. For any other type, they are its bits or its
+    length, and infinity.
+    """
     found = type_of_field(field)
     column = column_field(field)
     if found.kind == "numeric" and None not in (column.max_digits, column.decimal_places):
@@ -40,7 +44,7 @@ def _limits(field: Any) -> tuple[float, ...]:
 
 
 def _changes_values(old: Any, new: Any) -> bool:
-    """Return whether a value of the old field may be another value, or none, of the new field."""
+    """Return whether the new field may change or reject a value that the old field holds."""
     kinds = {type_of_field(old).kind, type_of_field(new).kind}
     if new.generated:
         return False
@@ -81,7 +85,10 @@ def generated_sql(editor: Any, field: Any) -> str:
 
 
 class Conversions:
-    """Converts the values of an editor's altered fields. ``_pending`` has the old and new fields that await it."""
+    """Converts the stored values of the fields that a schema editor alters.
+
+    ``_pending`` has a pair of the old and the new field for each column that is not yet converted.
+    """
 
     def __init__(self, editor: Any) -> None:
         self._editor = editor
@@ -107,7 +114,10 @@ class Conversions:
             self._pending = []
 
     def take(self, table: str) -> dict[str, str]:
-        """Return the SQL of a table's converted columns, which the caller must store."""
+        """Return the SQL that converts each of a table's pending columns, by the column's name.
+
+        Those columns are no longer pending afterwards, so the caller must store the converted values.
+        """
         table = self._editor.quote_name(table)
         own = [(old, new) for old, new in self._pending if self._table(old) == table]
         self._pending = [(old, new) for old, new in self._pending if self._table(old) != table]
@@ -161,7 +171,10 @@ class Conversions:
         return str(self._editor.quote_name(field.model._meta.db_table))
 
     def _converted(self, stored: Any, old: Any, new: Any) -> str:
-        """Return the SQL that reads a column as ``old``, and converts it. An empty column needs no cast to exist."""
+        """Return the SQL that reads the column of ``stored`` as the field ``old``, and converts it for ``new``.
+
+        If there is no such conversion, raise NotSupportedError, unless the column has only NULLs.
+        """
         try:
             return self._assigned(Col(None, stored, old), new)  # type: ignore[arg-type]
         except NotSupportedError as error:

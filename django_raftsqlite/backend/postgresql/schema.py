@@ -25,7 +25,10 @@ _CHANGING: Final = (
     *("add_index", "remove_index", "rename_index", "add_constraint", "remove_constraint"),
     *("alter_unique_together", "alter_index_together", "run_deferred_sql", "update_derived_indexes", "__exit__"),
 )
-"""The editor's methods that write SQL. Any other call of ``execute()`` has a migration's own."""
+"""The editor's methods that write SQL. That SQL is SQLite's, so they run within ``own_sql()``.
+
+Any other call of ``execute()`` brings a migration's own SQL, which is read as PostgreSQL's.
+"""
 
 
 def _with_own_sql(editor: type[_T]) -> type[_T]:
@@ -86,7 +89,7 @@ class DatabaseSchemaEditor(PlainSchemaEditor):
 
     def quote_value(self, value):
         text = super().quote_value(value)
-        return text.replace("inf", "9e999") if isinstance(value, float) else text  # SQLite has no word for it
+        return text.replace("inf", "9e999") if isinstance(value, float) else text  # SQLite has no literal inf
 
     def _effective_default(self, field):
         return as_written(field, super()._effective_default(field))  # type: ignore[misc]
@@ -120,7 +123,7 @@ class DatabaseSchemaEditor(PlainSchemaEditor):
     def remove_constraint(self, model, constraint):
         if getattr(constraint, "nulls_distinct", None) is None and not getattr(constraint, "include", None):
             super().remove_constraint(model, constraint)
-        else:  # an alias without the setting has skipped it
+        else:  # the index may be missing, since the SQLite setup skips such a constraint
             self.execute(f"DROP INDEX IF EXISTS {self.quote_name(constraint.name)}", None)
 
     def _create_unique_sql(self, model, fields, *args, **kwargs):

@@ -1,7 +1,7 @@
 """Gives stored values the form that the lookups of an alias expect, after its setting ``compatibility`` has changed.
 
-Each value is read as the site read it before, and stored as the site would save it now. A row is named if that is
-impossible, or if the site will notice a difference.
+Each value is read as the site read it before, and stored as the site would save it now. A message names the row
+if that is impossible, or if the site will notice a difference.
 """
 
 from __future__ import annotations
@@ -117,7 +117,7 @@ class Values:
         return self._kind == "json" or (self._kind == "numeric" and self._former == "postgresql")
 
     def _is_doubtful(self) -> str:
-        """Return a condition that spares Python the many values which plainly have their stored form."""
+        """Return an SQL condition for the values that may need another form. Python need not look at the others."""
         column = self._column
         (_, places, bits) = type_of_field(self.field)
         if self._kind in {"text", "other"}:
@@ -131,7 +131,11 @@ class Values:
         return "true"
 
     def _batches(self, condition: str) -> Iterator[list[Any]]:
-        """Yield lists of rows, each with its place in the table, its name in messages, and its value."""
+        """Yield the rows that meet ``condition``, in lists of up to ROWS_PER_WRITE.
+
+        Each row is a tuple: the values of the :attr:`_place` columns, the key as messages show it, and the stored
+        value.
+        """
         place = ", ".join(self._place)
         slots = ", ".join("?" * len(self._place))
         # The plus sign keeps the driver from converting a value.
@@ -215,7 +219,11 @@ class Values:
         return new
 
     def _write(self, changes: list[Any]) -> None:
-        """Replace the values that nobody has changed meanwhile. Only the triggers of virtual tables fire."""
+        """Replace the values that nobody has changed meanwhile.
+
+        Of the project's triggers on the table, only those that name a virtual table fire. If the write fails, its
+        halves are tried separately, to find the rows at fault.
+        """
         editor = self._editor
         table = self.field.model._meta.db_table
         virtual = {name for (name,) in editor.look_up(_VIRTUAL_TABLES)}
@@ -243,7 +251,7 @@ class Values:
 
     def _fault(self, key: str, error: Exception) -> None:
         reason = str(error).removesuffix(f" (in {self.field})")
-        if not self._is_on:  # no row stands in the way back
+        if not self._is_on:  # no row may block a conversion back to the SQLite setup
             self._note(key, f"left as it is: {reason}")
         elif len(self.faults) < NAMED_ROWS:
             self.faults.append(about_rows(self.field, [key], reason))

@@ -32,7 +32,11 @@ _COLUMNS = "SELECT lower(c.name) FROM pragma_table_list(?1) t, pragma_table_info
 
 
 def switch(connection: Any, inform: Callable[[str], None]) -> list[str]:
-    """Do what is still needed, and return what is in the way. An empty list means that the database agrees."""
+    """Convert the database to the alias's setup, or continue a conversion that did not finish.
+
+    Return a sentence for each obstacle. An empty list means that the database now agrees with the setting. ``inform``
+    gets the messages about what is changed.
+    """
     stored = stored_models(connection)
     if faults := _faults_of_models(connection, stored):
         return faults
@@ -88,14 +92,21 @@ def _left_to_do(connection: Any, stored: list[Any], fields: list[Any], former: s
 
 
 def _begin(connection: Any, stored: list[Any]) -> None:
-    """Mark the database, unless a rebuild would fail. After the mark, no migration could remove the cause."""
+    """Mark the database as being converted, after a trial of each rebuild.
+
+    A failing rebuild must raise before the mark is set. A marked database refuses migrations, so none could remove
+    the cause of the failure.
+    """
     for model in stored:
         Table(connection, model).try_rebuild()
     look_up(connection, BEGIN_SWITCH)
 
 
 def _foreseen_faults(connection: Any, stored: list[Any], fields: list[Any], former: str) -> list[str]:
-    """Name the rows that are in the way, and change nothing, so that the former setting can still correct them."""
+    """Name the rows that would stop the conversion.
+
+    Nothing is changed, so the site can still correct those rows with its former setting.
+    """
     columns = [Values(connection, field, former) for field in fields if not field.generated]
     changing = {folded(values.field.column) for values in columns if values.examine()}
     faults = [fault for values in columns for fault in values.faults]
@@ -135,7 +146,7 @@ def _declared_collations(connection: Any, stored: list[Any]) -> Iterator[str]:
 def _naming_new_results(
     connection: Any, fields: list[Any], former: str, inform: Callable[[str], None]
 ) -> Iterator[None]:
-    """Name the rows whose generated values the block changes, since such a value cannot be kept."""
+    """Tell ``inform`` of the rows whose generated values differ after the block. The old values cannot be kept."""
     columns = [Values(connection, field, former) for field in fields if field.generated]
     before = {values: values.digests(former) for values in columns}
     try:
@@ -201,7 +212,9 @@ class _TrialEnded(Exception):
 class Table:
     """A model's table, compared with what the schema editor would create.
 
-    ``_indexes`` has the statement for each index that is missing or differs, and None for an index that must go.
+    - ``_columns`` names the columns whose generated expression or default differs.
+    - ``_checks`` has the condition of each check constraint that is missing or differs, by name.
+    - ``_indexes`` has the statement for each index that is missing or differs, and None for an index that must go.
     """
 
     def __init__(self, connection: Any, model: Any) -> None:
@@ -284,7 +297,7 @@ class Table:
                     editor.execute(statement, None)
 
     def try_rebuild(self) -> None:
-        """Raise the error that would stop the table's rebuild whatever its rows are, and change nothing."""
+        """Rebuild the table without its rows, and roll back. So raise any error that does not depend on the rows."""
         if self._columns or self._checks:
             with suppress(_TrialEnded), self.connection.schema_editor() as editor:
                 editor.copies_rows = False

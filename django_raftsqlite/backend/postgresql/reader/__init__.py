@@ -1,8 +1,9 @@
 """Reads the SQL that Django did not write: a cursor's statements, and a site's own expressions.
 
 PostgreSQL's parser gives a tree. The reader finds each name and type, and turns the tree into Django's expressions,
-which the ORM's translations then write for SQLite. It knows only what ``listing`` lists, and refuses the rest by
-name. All that happens before the driver, so the log holds SQL that every member replays.
+which the ORM's translations then write for SQLite. It knows only what ``listing`` lists, and refuses the rest with an
+error that names the construct. All this happens before the driver gets the statement, so the log holds SQLite's SQL,
+which every member can replay.
 
 The ways in:
 

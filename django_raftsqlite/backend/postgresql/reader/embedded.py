@@ -52,7 +52,10 @@ _AFTER_A_TABLE: Final = frozenset(
 
 
 class Embedded(NamedTuple):
-    """A SELECT of the ORM's. ``places`` are those of its parameters among the parameters of the whole text."""
+    """A SELECT of the ORM's, found within a site's SQL.
+
+    ``shapes`` describes its columns. ``places`` are the indexes of its parameters among those of the whole text.
+    """
 
     sql: str
     shapes: list[Shape]
@@ -69,7 +72,11 @@ class Embedded(NamedTuple):
 def as_tables(
     selects: Mapping[str, Embedded], trees: list[Tree], parameters: Parameters, reading: Reading
 ) -> dict[str, Cte]:
-    """Return the tables for some SELECTs. Refuse one that reads a CTE of the trees, since we rename those."""
+    """Return each of the ORM's ``selects`` as a table, by name.
+
+    Refuse a SELECT that reads a table with the name of a CTE in the site's ``trees``. The reader renames those CTEs,
+    so the SELECT would not see them.
+    """
     ctes = {folded(each["ctename"]) for kind, each in nodes_of(trees if selects else []) if kind == "CommonTableExpr"}
     for select in selects.values():
         if ctes and (both := ctes & _tables_of(select.sql)):
@@ -79,7 +86,10 @@ def as_tables(
 
 
 def _tables_of(sql: str) -> set[str]:
-    """Return the names that may be tables of the ORM's SQL. A column in a list has its table before it."""
+    """Return the names that may be tables in the ORM's SQL.
+
+    A name after a comma counts too, unless a dot or a parenthesis follows: the ORM writes a column as `table.column`.
+    """
     words = [*tokens(sql), Token("other", "")]
     return {
         folded(name.name)
@@ -175,7 +185,7 @@ def _start_of_select(sql: str, label: re.Match[str], earliest: int) -> int:
 
 
 def only_select(outer_sql: str, selects: Mapping[str, Embedded]) -> Embedded | None:
-    """Return the ORM's SELECT if a text that was taken apart has nothing else."""
+    """Return the ORM's SELECT if the site's text is nothing else. The arguments come from :func:`taken_apart`."""
     words = [each.name for each in tokens(outer_sql) if each.text != ";"] if len(selects) == 1 else []
     return selects.get(words[3]) if len(words) == 4 and words[:3] == ["SELECT", "*", "FROM"] else None
 

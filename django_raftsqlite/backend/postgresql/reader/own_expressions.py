@@ -41,7 +41,10 @@ from .texts import Parsed, parse_with, tuples_among, values_of
 
 _ONE_VALUE: Final = frozenset(("targetList", "limitOption", "op"))
 _parsed: Final[Store[Parsed | str]] = Store(300_000)
-"""For each text its tree, or why PostgreSQL cannot parse it. A tree needs about 100 bytes for each character."""
+"""For each text its tree, or why PostgreSQL cannot parse it.
+
+The limit counts the texts' characters. A tree needs about 100 bytes for each, so a full store takes about 30 MB.
+"""
 
 
 def parse_expression(sql: str, params: Any) -> tuple[Tree, Parsed]:
@@ -78,9 +81,10 @@ class Compilation:
 
 
 class OwnExpressions:
-    """Reads the own expressions of one query, whose tables they may name. So they may those of the ``outer`` query.
+    """Reads the expressions with a site's own SQL in one query.
 
-    ``for_sqlite`` is the node that is writing SQLite's SQL, if any.
+    That SQL may name the query's tables, and those of the ``outer`` query. ``for_sqlite`` is the node that is writing
+    SQLite's SQL at the moment, if any.
     """
 
     for_sqlite: Any = None
@@ -101,7 +105,8 @@ class OwnExpressions:
         """Return the formula of a site's node, or None if its SQL is SQLite's."""
         formulas = self.compilation.formulas
         if id(node) not in formulas:
-            formulas[id(node)] = node, None  # for a text that names the annotation which it is a part of
+            # Mark the node as being read, in case its SQL names the annotation that contains it.
+            formulas[id(node)] = node, None
             try:
                 formulas[id(node)] = node, self.read(node) if self._is_for_postgresql(node) else None
             except BaseException:
@@ -133,7 +138,7 @@ class OwnExpressions:
         try:
             sql, params = recorder.write(node)
         except (EmptyResultSet, FullResultSet):
-            return None  # the compiler meets that too, where Django expects it
+            return None  # the real compiler will raise it again, where Django catches it
         is_only_for_postgresql = has_sql_for_postgresql(node.__class__)
         try:
             with naming(sql, "" if hasattr(node, "params") else type(node).__name__):
@@ -144,7 +149,8 @@ class OwnExpressions:
                         raise invalid(str(error) or "PostgreSQL lacks something that as_postgresql() names") from None
                     return None
         except (NotSupportedError, ProgrammingError) as error:
-            # The SQL of an index or a constraint must stay possible, and an as_sql() may have a branch for SQLite.
+            # Take the SQL for SQLite's if it is that of an index or a constraint, or if the node's as_sql() writes
+            # other SQL for the vendor "sqlite".
             if not is_only_for_postgresql and (not self.query.alias_cols or self._sql_for_sqlite(node) != sql):
                 return None
             connection = self.compiler.connection
@@ -157,7 +163,10 @@ class OwnExpressions:
         return Recorder(self.compiler, self._is_inlined, vendor="sqlite").write(node)[0]
 
     def _is_inlined(self, node: Any) -> bool:
-        """Return whether an operand's SQL is read with that of its parent. It may be no expression on its own."""
+        """Return whether an operand's SQL is read as a part of its parent's text.
+
+        A site's own SQL is, unless it is meant for SQLite. It may be a mere fragment, which cannot be parsed alone.
+        """
         if not is_sites(node) or not self._is_for_postgresql(node):
             return False
         sql, params = Recorder(self.compiler, lambda _: False).write(node)
@@ -280,7 +289,10 @@ def _relations(query: Any, reading: Reading) -> Iterator[Relation]:
 
 
 def reading_within(compiler: Any, function: Callable[..., Any], *arguments: Any) -> Any:
-    """Call a method of a compiler, with the own expressions of the compiler's query readable."""
+    """Call ``function`` while the context variable ``reader`` has the OwnExpressions of the compiler's query.
+
+    A compiler that runs within another on the same connection, as for a subquery, shares the outer one's Compilation.
+    """
     outer = reader.get()
     if outer is not None and outer.compiler is compiler:
         return function(*arguments)

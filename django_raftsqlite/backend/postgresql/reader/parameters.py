@@ -1,8 +1,9 @@
-"""Constants and parameters as nodes.
+"""Turns the constants and parameters of a site's SQL into Django's expressions.
 
-A statement is read once, and then runs with other values. So its parameters become slots, and the reader notes what
-it has learned about each value: mostly its type, and for a unit or a format the value itself. Those facts are guards.
-An execution whose values break a guard needs a reading of its own.
+A statement is translated once, and then runs with other values. So each parameter becomes a *slot*, which a later
+execution fills. The reader notes each fact about a value on which the translation depends, as a *guard*. For example,
+the SQL for `date_trunc(%s, %s)` depends on the first value itself, the unit, but only on the type of the second. If
+an execution's values break a guard, the statement is translated again for them.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ class Slot:
 
 
 class Guard(NamedTuple):
-    """Says that ``fact`` gave ``expected`` for the value at ``place``."""
+    """A condition for reusing a translation: ``fact(values[place])`` must equal ``expected``."""
 
     place: int
     fact: Callable[[Any], Any]
@@ -75,11 +76,11 @@ class Parameters:
         return found
 
     def has_tuple(self, place: int) -> bool:
-        """Return whether a value is a tuple. That is a part of the text's key, and so needs no guard."""
+        """Return whether a value is a tuple. This needs no guard, since the key of the kept plans includes it."""
         return isinstance(self._values[place], tuple)
 
     def value(self, place: int) -> Any:
-        """Return a value on which the SQL will depend."""
+        """Return a parameter's value, and note in a guard that the translation holds only for that value."""
         if self.guards is not None:
             self._note(place, _value_itself)
         return self._values[place]
@@ -170,7 +171,10 @@ def integer_of(node: Any, what: str) -> int | None:
 
 
 def inlined(sql: Sql, *, with_floats: bool = False) -> Sql:
-    """Write constants into the SQL, where an index can match them. SQLite may round the text of a float, though."""
+    """Write constant parameters into the SQL, so that an expression can match that of an index.
+
+    Slots stay parameters. So do floats, unless ``with_floats`` is set, since SQLite may round the text of a float.
+    """
     values = bound(sql[1])
     stays = [type(each) is Slot or (isinstance(each, float) and not with_floats) for each in values]
     pairs = zip(values, stays, strict=True)

@@ -1,4 +1,4 @@
-"""The names that an expression can see, and what all parts of one reading share."""
+"""The names that an expression can see, and the state that is shared while one text is translated (a *reading*)."""
 
 from __future__ import annotations
 
@@ -65,8 +65,9 @@ def column_of(alias: str | None, column: Any) -> Any:
 class Relation:
     """An item of FROM. ``name`` is what the text calls it, and ``alias`` what our SQL does.
 
-    The columns of the two sides of USING can only be named with their relation: those are not ``is_visible``.
-    The name of a function that ``is_scalar`` also means its only column. An outer join makes one ``is_optional``.
+    - ``is_visible`` is false if its columns can be named only as `relation.column`, as for the two sides of USING.
+    - ``is_scalar`` marks a function whose name alone also means its only column.
+    - ``is_optional`` says that an outer join may leave its columns NULL.
     """
 
     is_visible = True

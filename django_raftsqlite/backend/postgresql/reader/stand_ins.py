@@ -1,7 +1,8 @@
 """Gets from a site's own expression the SQL that it would write for PostgreSQL.
 
 The expression is given a compiler and a connection that stand for PostgreSQL's. That compiler writes no SQL for an
-operand. It writes a name, by which the reader then finds the operand with its type.
+operand. It writes a name, by which the reader then finds the operand with its type. For example,
+``Func(Lower("name"), function="initcap")`` gives the text `initcap("raftsqlite operand 0")`.
 """
 
 from __future__ import annotations
@@ -136,7 +137,7 @@ class Recorder(_StandIn):
 
     - ``operands`` has each operand by the parts of the name that stands for it.
     - ``queries`` has each of the ORM's subqueries by the name of the table that stands for it.
-    - ``is_inlined`` tells whether an operand is a site's own too, whose SQL becomes a part of the text.
+    - ``is_inlined`` tells whether an operand has a site's own SQL too, which then goes into the text, not a name.
     """
 
     def __init__(self, compiler: Any, is_inlined: Callable[[Any], bool], vendor: str = "postgresql") -> None:

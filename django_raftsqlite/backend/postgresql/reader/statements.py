@@ -58,10 +58,14 @@ class Prepared(NamedTuple):
 
 
 class _Plan(NamedTuple):
-    """One reading of a text. ``prepared`` has slots among its parameters, and is None for SQLite's SQL.
+    """The translation of one text, kept for its later executions.
 
-    The plan holds while the values of ``keys`` pass the ``guards``, the tables keep their ``definitions``, and the
-    ``functions`` still are, or are not, the project's.
+    ``prepared`` has slots in place of the parameters' values. It is None if the text is SQLite's SQL, and runs
+    unchanged. ``keys`` are the positions or names of the text's parameters. The plan may be used again while:
+
+    - the parameters' values pass the ``guards``,
+    - each table has the definition that ``definitions`` records, and
+    - ``functions`` is still right about which names are the project's own functions.
     """
 
     prepared: Prepared | None
@@ -76,7 +80,7 @@ class _Plan(NamedTuple):
         return all(local_definition(connection, table) == was for table, was in self.definitions.items())
 
     def bound(self, sql: str, params: Any, connection: Any) -> Prepared:
-        """Return the statement for an execution. Raise Unfit."""
+        """Return the statement with these ``params``. Raise Unfit if they need another plan."""
         if self.prepared is None:
             return as_it_is(sql, params, connection)
         with naming(sql):
@@ -88,7 +92,10 @@ _plans: Final[Store[tuple[_Plan, ...]]] = Store(8_000_000)
 
 
 def as_it_is(sql: str, params: Any, connection: Any) -> Prepared:
-    """Return SQLite's SQL. Only its parameters get the ORM's spelling. The driver reports those of a wrong kind."""
+    """Return a statement in SQLite's SQL unchanged, with its parameters in the form that the ORM stores.
+
+    ``params`` that are no mapping, list or tuple are passed on as they are, for the driver to judge.
+    """
     if isinstance(params, Mapping):
         return Prepared(sql, {name: as_sqlites(value, connection) for name, value in params.items()})
     if isinstance(params, list | tuple):
@@ -97,7 +104,11 @@ def as_it_is(sql: str, params: Any, connection: Any) -> Prepared:
 
 
 def prepare(sql: str, params: Any, connection: Any, define: Define | None = None) -> Prepared:
-    """Return a site's statement as SQLite must run it. ``define`` stands for another schema than the present one."""
+    """Return a site's statement as SQLite must run it.
+
+    ``define``, if given, supplies the tables' definitions in place of the present schema. No plan is reused or kept
+    then.
+    """
     if isinstance(sql, Refused):
         raise sql.error
     sql = text_of(sql)

@@ -76,7 +76,7 @@ VIEW_TYPES: Final = re.compile(r"/\* types: ([^*]*) \*/")
 
 
 def key_of(name: str) -> str:
-    """Return what two names have in common if SQL may mean one by the other. SQLite ignores the case of letters."""
+    """Return the key by which names are compared: cut to 63 bytes as in PostgreSQL, and caseless as in SQLite."""
     return folded(name.encode()[:_NAME_BYTES].decode(errors="ignore"))
 
 
@@ -145,7 +145,7 @@ _Installed.current = _Installed(())
 
 
 def installed() -> _Installed:
-    """Return the present models. It is the same object until they change, since Django's list of them is."""
+    """Return the installed models by table. The same object is returned until Django's cached list changes."""
     listed = apps.get_models(include_auto_created=True) if apps.models_ready else ()
     if _Installed.current.listed is not listed:
         _Installed.current = _Installed(listed)
@@ -169,7 +169,7 @@ def current_definition(connection: Any, table: str) -> Definition:
 def local_definition(connection: Any, table: str) -> Definition:
     """Return a table's definition in this node's file. That never waits, and is no read of the transaction.
 
-    Only a transaction that has changed the schema is asked itself.
+    A transaction that has changed the schema is the exception: the definition is then read within it.
     """
     driver = connection.connection
     if not has_node(connection) or (driver and driver.transaction and driver.transaction.schema_words):
@@ -230,7 +230,8 @@ class Catalog:
 class Table:
     """A table or a view, and the models that describe it.
 
-    If the models are ``is_trusted``, they answer for their columns without a look at the schema, as for the ORM.
+    With ``is_trusted``, the models' columns and types are taken as they are, as the ORM does. The schema is then
+    read only for other columns, and for the order of all columns.
     """
 
     def __init__(self, catalog: Catalog, name: str, described_by: list[Any], *, is_trusted: bool) -> None:

@@ -17,8 +17,9 @@ from .parser import Tree, Unparsable, nodes_of, numbered, parse
 class Parsed(NamedTuple):
     """The trees of a ``text`` with numbered parameters. ``keys`` has the position or the name of each parameter.
 
-    The text ``has_values`` if a parameter stood within a string, so that its value is now a part of the text.
-    ``selects`` has the ORM's SELECTs for which some names stand in the text.
+    ``has_values`` is true if a parameter stood within a string, as in `interval '%s days'`. Its value is then a part
+    of the text, so the result must not be kept for other values. ``selects`` has the ORM's SELECTs that were cut out
+    of the text, by the table names that replace them.
     """
 
     text: str
