@@ -166,7 +166,11 @@ class SelectCompiler(SelectingExactly, Translating, plain_compiler.SQLCompiler):
         return None if common is None and _is_ordinary_result(node) else super()._column(node, common)
 
     def _differing_columns(self) -> dict[int, types.Type]:
-        """Leave a union's integers beside floats as they are, and a column that its first part declares a text."""
+        """Return the union's columns that need a common type.
+
+        Unlike in the PostgreSQL setup, integers beside floats stay integers, and a column that the first part
+        declares as text is not converted.
+        """
         declared = [types.type_of_field(types.declared_field(node)) for node, _, _ in self.select]
         differing = super()._differing_columns().items()
         return {

@@ -9,7 +9,8 @@ from .decimals import exact_form
 from .types import retyped
 
 # Django reads a column by rounding it to 15 digits, and then half to even. The first step matters only near a half.
-# The second is an addition whose result has no bits left for a fraction.
+# The second is _TO_EVEN: a float near 3 * 2**51 has no bits left for a fraction, so adding that number and
+# subtracting it again rounds to a whole number, half to even.
 _TO_EVEN: Final = f"+ {3 * 2**51}.0 - {3 * 2**51}.0"
 _EVEN_COUNT: Final = (
     f"(iif({{0}} * {{1}} {_TO_EVEN} - {{0}} * {{1}} NOT BETWEEN -0.4 AND 0.4, "

@@ -1,6 +1,7 @@
 """Finds the decimals that a generated field or a constraint gets wrong, since a schema computes in floats.
 
-A float's error does no harm in a result that is read at its field's places. It does wherever a decision follows.
+A float's error does no harm in a result that is rounded to its field's places when it is read. It does harm where
+the schema compares or cuts the result: 0.10 + 0.20 is read as 0.30, but a constraint finds it greater than 0.30.
 """
 
 from __future__ import annotations
@@ -107,7 +108,10 @@ def _has_fraction(node: Any) -> bool:
 
 
 def _may_miss_half(node: Any) -> bool:
-    """A float holds 0.5, but not 0.005."""
+    """Return whether a Round() may round a half down, because the float lies just below that half.
+
+    A float holds 0.5 exactly, but not 0.005. So dropping places is safe only from an exact value to a whole number.
+    """
     source = node.source_expressions[0]
     places = types.number_of(node.source_expressions[1])
     had = _places(source)

@@ -1,7 +1,8 @@
 """Carries the value of a JSON key through subqueries, unions, windows and choices, with its type.
 
 Django's SQL gives a key's text without quotes, and Django then reads the text "12" as a number. So a text that could
-pass for JSON gets a NUL at its end. That mark leaves the text's place in an order as it is.
+pass for JSON is *marked*: it gets a NUL character at its end, which :func:`read` removes again. The mark does not
+change where the text is sorted.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Queries on what a schema computes. Its indexes and generated columns have Django's SQL, which computes in floats.
 
-A sum or product of decimals lies much nearer to its exact value than half a unit of its last place. So a comparison
-with a constant is right if it becomes one with the middle between two such values, and an index serves it.
+The float of a sum or product of decimals differs from the exact value by much less than half a unit of its last
+place. So a comparison with a constant stays right if the constant is moved by half a unit. With two places,
+`net + tax <= 0.30` becomes about `net + tax <= 0.305`. That keeps the index's own expression, so the index serves it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Compares a stored decimal as the value that is read from it.
 
-Django's own backend stores 0.30000000000000004, or a neighbour of the float that this one stores, and a generated
-column still does. So a constant becomes the range of the floats that are read as it, which an index serves.
+A column may hold 0.30000000000000004 where 0.30 is read: Django's own backend may have stored that, and a generated
+column still does. `price = 0.30` would miss such a row. So a constant is replaced by the range of all floats that are
+read as that constant. An index can serve the range.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from .types import has_own_column
 _MOST_POWERS: Final = 400
 _MOST_RANGES: Final = 50
 _FEW_RANGES: Final = 4
-"""With more ranges than these, SQLite may prefer to read the whole table."""
+"""The most constants of an `in` lookup that each get a range. With more, SQLite may prefer to scan the table."""
 _EXACT: Final = Context(MAX_PREC)
 _SHORT: Final = Context(STORED_DIGITS, ROUND_CEILING)
 

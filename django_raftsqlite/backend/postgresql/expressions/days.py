@@ -60,7 +60,10 @@ def _in_range(column: Any, compiler: Any) -> Sql:
 
 @rewrite
 def _on_days(node: Any, compiler: Any) -> Sql | None:
-    """Return ranges of stored times, which the column's index finds. If they hold other days, the lookup stays."""
+    """Turn a lookup on ``__date`` into ranges of stored times, which the column's index can find.
+
+    The lookup's own SQL stays beside the ranges if they may include other days, or if an index has that expression.
+    """
     spans = _spans(node)
     stored = compiler.connection.timezone_name
     local = node.lhs.get_tzname()
@@ -104,7 +107,10 @@ def _near_day(node: Any, compiler: Any) -> Sql | None:
 
 @rewrite
 def _on_difference(node: Any, compiler: Any) -> Sql | None:
-    """Compare the distance of two times of one row by its seconds, and only then by its fraction."""
+    """Compare the distance between two times of one row with a duration of whole seconds.
+
+    The whole seconds decide. Only if they are equal do the fractions of a second count.
+    """
     difference = unwrapped(node.lhs)
     if isinstance(node.rhs, timedelta) and getattr(difference, "connector", None) == "-":
         later = difference.lhs

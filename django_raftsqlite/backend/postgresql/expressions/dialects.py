@@ -16,8 +16,9 @@ class Dialect(NamedTuple):
 
     - ``name`` begins the message of a refusal.
     - ``retyped`` gives a node's type, from the node and the type that PostgreSQL gives it.
-    - ``even_count`` is None if each stored decimal has its field's places. Otherwise it is the template that gives
-      the count of units as which a stored number is read, from that number and the units in 1.
+    - ``even_count`` is None if each stored decimal has its field's places. Otherwise it is an SQL template that
+      rounds a stored number to a whole count of its last place, as Django reads it. {0} is the number, and {1} the
+      scale: 0.125 with the scale 100 gives 12.
     - ``exact_form`` gives the function that writes a computed decimal, or None for the usual one.
     - ``formula_of`` gives a site's own SQL in Django's expressions, or None if it keeps SQLite's meaning.
     """

@@ -1,6 +1,7 @@
 """Finds the columns that may hold a decimal of 16 or 17 digits; see ``backend/functions/long_decimals.py``.
 
-The SQL that a schema stores reads only 15 digits of a column. So a column with which it computes holds no more.
+The SQL that a schema stores reads only 15 digits of a column. So a column with which an index, a constraint or a
+generated column computes exactly may hold no more than 15 digits.
 """
 
 from __future__ import annotations
@@ -38,7 +39,11 @@ def wide_columns(node: Any) -> list[Any]:
 
 
 def may_store(field: Any, connection: Any) -> bool:
-    """Return whether a write may give a field a long decimal. A member of the previous release would misread it."""
+    """Return whether a write may store a decimal of 16 or 17 digits in a field.
+
+    It may not if the schema computes with the column, or while a member runs the previous release, which would
+    misread the value.
+    """
     if not is_wide(types.column_field(field)) or _is_operand(field, connection, only_of_indexes=False):
         return False
     connection.ensure_open()

@@ -25,7 +25,11 @@ FRACTION: Final = "ifnull(nullif(substr(strftime('%f', 'now'), 3), '.000') || '0
 _FIRST_YEAR = 2025
 _REGULAR_YEAR = 2088
 _END_YEAR = 2100
-"""From the second of these years, each zone changes its clocks on a yearly weekday, if at all."""
+"""The SQL of a zone is made from its clock changes between _FIRST_YEAR and _END_YEAR.
+
+From _REGULAR_YEAR on, each zone changes its clocks by a yearly rule, such as on the last Sunday of March, or not at
+all.
+"""
 _CLOCK: Final = re.compile(r"\b(?:current_(?:date|time|timestamp)\b|now\s*\()", re.IGNORECASE)
 
 

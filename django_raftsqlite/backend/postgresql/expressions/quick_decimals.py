@@ -37,7 +37,10 @@ def _nearest(node: Any, compiler: Any) -> Sql | None:
 
 @translates(*COMPARISONS)
 def with_long_constant(node: Any, compiler: Any) -> Sql | None:
-    """Let Python compute what is compared with more than 15 digits, such as an average that was read before."""
+    """Use the stored SQL, which computes in Python, if a computed decimal is compared with a long constant.
+
+    A constant is long if it has more than 15 digits, as an average that an earlier query returned may have.
+    """
     if type(node.lhs) is Col:
         return None
     values = node.rhs if isinstance(node.rhs, list | tuple) else [getattr(node.rhs, "value", node.rhs)]

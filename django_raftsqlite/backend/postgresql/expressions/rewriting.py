@@ -1,7 +1,8 @@
 """The rule for when quicker SQL may replace the SQL that a schema stores, and tools for writing such SQL.
 
-An index serves only a query that repeats its text. So the SQL of indexes, constraints and generated columns never
-changes, and a query gets that SQL for each expression which a declared index contains.
+An expression can have two forms of SQL. The *stored* form is the one in indexes, constraints and generated columns,
+and never changes. A query may get a quicker form instead, a *rewrite*. But SQLite uses an index on an expression only
+if the query repeats the index's text. So a query keeps the stored form of each expression that a declared index has.
 """
 
 from __future__ import annotations
@@ -39,7 +40,10 @@ def may_rewrite(compiler: Any) -> bool:
 
 
 def rewritten(node: Any, compiler: Any, quick: Translation, stored: Writer = ordinary) -> Sql | None:
-    """Return the SQL that replaces that of ``stored`` in a query, or None if there is none."""
+    """Return the SQL that ``quick`` writes for a node in a query, or None if no rewrite applies.
+
+    If an index has the node, return the index's SQL instead. ``stored`` writes the node's stored form.
+    """
     if not may_rewrite(compiler) or is_deep(node):
         return None
     try:
@@ -81,7 +85,10 @@ def as_stored(node: Any, compiler: Any, write: Writer = ordinary) -> Sql:
 
 
 def indexed(node: Any, compiler: Any, write: Writer = ordinary) -> Sql | None:
-    """Return a node's SQL as an index has it, or None if no index has it. A parameter would not match the index."""
+    """Return a node's SQL as an index has it, or None if no index has it.
+
+    The values are written into the SQL, since a parameter would not match the index's text.
+    """
     columns = [each for each in walk(node) if isinstance(each, Col)]
     model = getattr(columns[0].target, "model", None) if columns else None
     if model is None or node.contains_aggregate or not (indexes := _index_text(model, compiler.connection)):
@@ -139,7 +146,7 @@ def is_deep(node: Any, levels: int = 10) -> bool:
 
 
 def may_repeat(node: Any) -> bool:
-    """Return whether a node may be computed several times, because it has no subquery, raw SQL or chance."""
+    """Return whether a node may be computed several times, as it has no subquery, raw SQL or randomness."""
     return all(_is_known(each) and not isinstance(each, models.sql.Query) for each in walk(node))
 
 
@@ -180,7 +187,10 @@ def _depends_on_row(node: Any) -> bool:
 
 
 def with_literals(part: Sql) -> Sql:
-    """Write integers and plain words into the SQL. SQLite computes equal aggregates once if they lack parameters."""
+    """Write the parameters that are integers or short, plain texts into the SQL.
+
+    SQLite computes a repeated aggregate only once, provided that it has no parameters.
+    """
     sql, params = part
     spellings = []
     remaining = []

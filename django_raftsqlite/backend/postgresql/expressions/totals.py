@@ -1,6 +1,7 @@
 """Aggregates and windows of decimals, which SQLite computes on their units.
 
 A sum of 64 bits could overflow, so large counts are cut into groups of digits, and each group has its own sum.
+A group has 12 digits. Python then puts the sums together. ``units`` explains counts and rare rows.
 """
 
 from __future__ import annotations
@@ -29,7 +30,12 @@ _IN_PYTHON: Final[dict[type, Any]] = {each: decimals.EXACT_FORMS[each] for each 
 
 
 class Total(NamedTuple):
-    """A sum in parts: integers with their places, the least significant first, and the ``rest`` that Python adds."""
+    """A sum in parts, each of which is the SQL of an aggregate.
+
+    - ``parts`` are sums of integers, each with its number of places. The least significant comes first.
+    - ``rest`` is the sum of the rare rows, which Python computes, or None if ``parts`` cover all rows.
+    - ``varying`` computes the number of places that PostgreSQL shows, if that depends on the rows.
+    """
 
     parts: list[tuple[Sql, int]]
     rest: Sql | None
@@ -109,7 +115,8 @@ class Rows:
         # With many places, the rare rows may be most rows, and cutting them costs more than Python's aggregate.
         if units.rare is None or units.bound > _GROUP**3 or units.places > 8:
             return self._with_rest(groups, shown, units.rare, slow)
-        # That aggregate is called even for a group without rare rows, so those are cut into groups of digits too.
+        # Python's aggregate would be called even where no row is rare. To avoid it, the rare rows' values are cut
+        # into groups of digits too, and go into SQLite's sums.
         if units.bound > _GROUP**2:
             groups.append((fill("0 * ({0})", groups[0][0]), units.places - 2 * _DIGITS))  # NULL where the count is
         parts = []

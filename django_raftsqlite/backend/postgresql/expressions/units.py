@@ -1,4 +1,9 @@
-"""Decimals as whole numbers of their last place, such as cents, with which SQLite computes exactly."""
+"""Decimals as whole numbers of their last place, such as cents, with which SQLite computes exactly.
+
+The price 12.34 is a *count* of 1234 *units* of 0.01. Counts are exact up to 15 digits. A row for which that does not
+suffice, or which divides by zero, for example, is *rare*. The SQL tests for rare rows, and calls Python only for
+them.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +29,9 @@ from .sql import Rewritten, call, fill, ordinary
 from .types import number_of, rule_for, type_of, unwrapped
 
 LIMIT: Final[int] = 10**STORED_DIGITS - 1
+"""The greatest count with which the SQL computes: 15 digits, which a float holds exactly."""
 MAX_ROWS: Final = 10**10
+"""The number of rows that an aggregate is assumed not to exceed, for the bounds of sums and counts."""
 PLACES_IN: Final = "max(length({0}) - instr({0} || '.', '.'), 0)"
 _MAX_BRANCHES: Final = 30
 
@@ -68,7 +75,7 @@ class Units(NamedTuple):
         return fill("iif({0} NOTNULL, {1}, NULL)", self.sql, text)
 
     def limited(self, limit: int = LIMIT) -> Units:
-        """Count the rows beyond a limit as rare."""
+        """Return the same units, with the rows whose absolute count exceeds ``limit`` added to the rare ones."""
         if self.bound <= limit:
             return self
         beyond = fill(f"{{0}} NOT BETWEEN -{limit}.0 AND {limit}.0", self.rough or self.sql)
@@ -94,7 +101,7 @@ class Units(NamedTuple):
 
 
 def aligned(*parts: Units) -> list[Units]:
-    """Return decimals in one unit."""
+    """Return the decimals in the same unit: that of the one with the most places."""
     return [each.padded(max(part.places for part in parts)) for each in parts]
 
 
@@ -248,7 +255,10 @@ def _as_divisor(units: Units, node: Any) -> Units:
 
 
 def _terminating(node: Any, compiler: Any) -> Units | None:
-    """Return a quotient by a constant such as 100 or 4, which is a product with the constant's inverse."""
+    """Return the quotient by a constant such as 100 or 4, whose inverse has at most three places, or else None.
+
+    It is computed as a product: x / 4 is x * 0.25.
+    """
     divisor = number_of(node.rhs)
     if not divisor or not 1 <= divisor < 10_000:
         return None

@@ -18,7 +18,7 @@ from .sql import COMPARISONS, by_django, replaced
 
 
 def rounds(connection: Any) -> bool:
-    """Return whether an alias rounds such decimals, instead of refusing them."""
+    """Return whether an alias rounds the decimals that SQLite cannot store exactly, instead of refusing them."""
     return connection.settings_dict["OPTIONS"].get("round_decimals") is True
 
 
@@ -82,7 +82,11 @@ def _fits(value: Decimal | None) -> bool:
 
 
 def _with_neighbours(node: Any, values: list[Any]) -> Any:
-    """Return an equivalent lookup whose constants fit. The nearest float of another one may be a row's value."""
+    """Return an equivalent lookup that has only constants which SQLite can hold exactly.
+
+    Any other constant would be rounded to a float, which might equal a row's value although the constant does not. So
+    a limit is replaced by the next storable value above or below it, and an IN list drops such constants.
+    """
     if isinstance(node, lookups.In):
         return replaced(node, rhs=list(filter(_fits, values)))
     least = values[0] and long_decimals.ceiling(values[0])

@@ -18,9 +18,14 @@ _STRIDE: Final = 3 * 86_400
 """No zone has changed its offset twice within so many seconds."""
 _YEARS_BACK = 35
 _YEARS_AHEAD = 10
+"""The years before and after the present one in which :func:`table` looks for a zone's changes."""
 _LISTED_YEARS = 10
 _MOST_ERAS = 20
-"""The limits on the changes that no yearly rule describes. A report repeats a table for each of its columns."""
+"""The limits on the changes that a table lists one by one, because no yearly rule describes them.
+
+The list begins about _LISTED_YEARS ago, and has at most _MOST_ERAS entries. It must be short, since a query repeats
+the table's SQL for each column that needs it.
+"""
 
 
 class Period(NamedTuple):
@@ -79,7 +84,7 @@ def is_known(name: str) -> bool:
 
 
 class Table(NamedTuple):
-    """The templates for a stored time `{0}` of recent years.
+    """SQL templates that convert between two zones without Python, for a stored time `{0}` of recent years.
 
     - ``shift`` gives the modifier for SQLite's date functions, or NULL in other years.
     - ``same_day`` is true for the hours at which no shift of these years changes the date.
@@ -168,7 +173,10 @@ def _tree(eras: list[_Era]) -> str:
 
 
 def midnight(stored: str, local: str, day: datetime) -> tuple[datetime, datetime]:
-    """Return the stored times at which the local clocks first and last reach a day. Clocks may go back over it."""
+    """Return the stored times at which the local clocks reach the midnight ``day``, for the first and the last time.
+
+    The two differ if the clocks are set back across that midnight.
+    """
     found = periods(stored, local, day - timedelta(days=2), day + timedelta(days=2))
     first = min(max(each.start, day - each.shift) for each in found if day - each.shift < each.end)
     last = max(min(each.end, day - each.shift) for each in found if day - each.shift > each.start)
