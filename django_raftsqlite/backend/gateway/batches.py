@@ -57,7 +57,9 @@ TOGETHER_BYTES = 256 * 1024
 """The limits for combining batches into one request: the number of statements, and their total bytes."""
 
 GRACE_SECONDS = 0.5
+"""The seconds beyond a batch's deadline for which a caller still waits for the outcome."""
 MIN_WAIT_SECONDS = 0.1
+"""The shortest timeout, in seconds, that a request or a statement gets, however near its batch's deadline is."""
 STALLED_SECONDS = 0.5
 """Seconds without progress after which the queue counts as stalled, as by a lost leader or a long transaction."""
 TOLD_EVERY = 10.0
@@ -84,7 +86,8 @@ class Batch(NamedTuple):
 
     ``deadline`` is the monotonic time by which the batch must be sent. Cancelling the future ``answers`` withdraws an
     unsent batch. ``fences`` are the locks that must still be held when the batch is applied. ``counts`` are what
-    `changes()` and related functions give before its first statement.
+    `changes()` and related functions give before its first statement. ``size`` is what the batch counts towards
+    MOST_BYTES.
     """
 
     statements: Sequence[Asked]
@@ -133,8 +136,11 @@ class Sender:
         self._changed = Condition()
         self._waiting: deque[Batch] = deque()
         self._bytes = 0
+        # The batches that the background thread has taken from the queue, and is executing.
         self._at_work: list[Batch] = []
+        # The monotonic time of the queue's last progress, from which STALLED_SECONDS count.
         self._moved = 0.0
+        # Whether the last combined request ended in Unavailable or CommitOutcomeUnknown.
         self._in_outage = False
         self.closed = False
         self._thread: threading.Thread | None = None
@@ -367,7 +373,10 @@ class Sender:
         return iter(groups)
 
     def _fail_together(self, batches: list[Batch], error: Error) -> None:
-        """Give each batch the ``error`` of their request, or run it alone if another may have caused that."""
+        """Fail each batch with the ``error`` of their shared request.
+
+        After WriteAborted, which one batch may have caused for all, each runs again alone if its deadline allows.
+        """
         self._in_outage = isinstance(error, Unavailable | CommitOutcomeUnknown)
         for batch in batches:
             if isinstance(error, WriteAborted) and len(batches) > 1 and monotonic() < batch.deadline:
@@ -386,7 +395,7 @@ class Sender:
         except Exception as error:
             batch.answers.set_exception(error)
         else:
-            self._moved = monotonic()  # a paced caller must not take a long series of these for an outage
+            self._moved = monotonic()  # progress: a long series of lone batches must not look like a stall
             batch.answers.set_result(answers)
 
 

@@ -59,7 +59,11 @@ RELEASE_TIMEOUT_SECONDS = 2.0
 
 
 def renewal_timeout(lease: float, timeout: float) -> float:
-    """Return how many seconds to wait for the outcome of a lock's renewal before sending another renewal."""
+    """Return how many seconds to wait for the outcome of a lock's renewal before sending another renewal.
+
+    That is a third of a lease of up to 3 s, 1 s for a lease of up to 10 s, and a tenth of a longer lease. It is never
+    more than ``timeout``.
+    """
     return min(timeout, max(lease / 10, min(lease / RENEWALS, 1.0)))
 
 

@@ -21,7 +21,7 @@ class Invalidation(Protocol):
     def is_needed(self, *, after_queue: bool, timeout: float) -> bool:
         """Return whether rows may have changed since. With ``after_queue``, first wait for the queued writes.
 
-        Those may take the database's timeout, or their own ``timeout``.
+        That wait may last for the database's timeout, or for ``timeout``, the longest that those writes were given.
         """
 
     def repeat(self) -> None:
@@ -34,8 +34,8 @@ class Outbox:
     It has three parts, which are sent in this order:
 
     1. Checks. If one raises, the transaction counts as failed, and nothing else is sent.
-    2. Queued writes, in the order of their calls. Each shares the fate of the rows that were written beside it,
-       since the driver's transaction keeps it until COMMIT.
+    2. Queued writes, in the order of their calls. The driver's transaction keeps each until COMMIT, so a rollback
+       drops it together with the rows that were written beside it.
     3. Invalidations, by cache. They outlast a savepoint's rollback, as the cache's writes do.
 
     An entry holds copies of its values, and no decision about stored data: its SQL has the conditions.
@@ -49,8 +49,11 @@ class Outbox:
         """Forget everything."""
         self._checks: list[Callable[[], object]] = []
         self._writes: list[Callable[[], object]] = []
-        self._committed = 0  # how many of the writes follow a COMMIT that has succeeded
-        self._timeout = 0.0  # the longest that a write has of its own
+        # The number of leading _writes whose transaction has committed. A rollback keeps those.
+        self._committed = 0
+        # The longest timeout, in seconds, that one of the writes was given.
+        self._timeout = 0.0
+        # The transactions that made the invalidations. If one has committed, a rollback keeps the invalidations.
         self._deleting: set[Transaction] = set()
         self._invalidations: dict[Hashable, Invalidation] = {}
 

@@ -25,9 +25,12 @@ class RetriedIds:
     """
 
     def __init__(self) -> None:
+        # The transactions that the attempts have used, each with its node.
         self._watched: dict[Transaction, object] = {}
         self._given: dict[object, dict[NewIds, object]] = {}
+        # The nodes on which the rolled-back ids must be reserved before the next statement.
         self._unchecked: set[object] = set()
+        # The table of each taken id. An id is a key both as an integer and as a text.
         self._taken: dict[int | str, str] = {}
         self.refused = False
 
