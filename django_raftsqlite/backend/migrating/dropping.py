@@ -28,7 +28,7 @@ AND NOT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = ?1 COLLATE NOCASE)
 
 
 def dropping_columns(editor: Any, execute: Callable[..., Any], sql: str, params: Any, *others: Any) -> Any:
-    """Wrap a migration's statement, so that a DROP COLUMN which SQLite refuses takes along what is in its way."""
+    """Wrap a migration's statement. If SQLite refuses a DROP COLUMN, drop what needs the column, and try again."""
     try:
         return execute(sql, params, *others)
     except DatabaseError as error:

@@ -1,4 +1,7 @@
-"""Does the work of foreign keys, which are off in a migration: their actions, and finding the tables to check."""
+"""Stands in for SQLite's foreign keys, which are off during a migration.
+
+It runs their ON DELETE actions, and finds the tables whose foreign keys must be checked at the end.
+"""
 
 from __future__ import annotations
 
@@ -51,8 +54,9 @@ class WrittenTables:
         self.driver = driver
         self.names: set[str] = set()
         self.recorded_migration = False
-        # Read now, because a rebuild drops triggers that may have fired; in a transaction on the side, to take no
-        # lease yet. Otherwise not, because each connection that is used parses the whole schema after each change.
+        # The triggers are read now, because a rebuild drops triggers that may have fired. Within a transaction, a
+        # separate reader is used, so as not to take the write lock yet. Outside of one, the driver itself reads,
+        # because each further connection must parse the whole schema again after each change.
         with borrowed(driver.node.readers) if driver.in_transaction else nullcontext(driver) as reader:
             found = reader.execute(_WITH_TRIGGERS).fetchall()
         self._with_triggers = {name for (name,) in found}

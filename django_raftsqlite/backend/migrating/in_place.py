@@ -24,7 +24,11 @@ from .stored import read_table
 from .undeclared import KEPT, Undeclared
 
 FILLED_ROWS = 1000
-"""The most rows into which a constant default is written. A larger table keeps the default in its definition."""
+"""The most rows that a table may have to count as small.
+
+A new field's constant default is written into each row of a small table. A larger table keeps the default in the
+column's definition instead, where :func:`_may_leave_default` allows that.
+"""
 
 _INDEXES_OF = (
     "SELECT list.name FROM pragma_index_list(?) AS list, pragma_index_info(list.name) AS key WHERE key.name = ?"
@@ -36,7 +40,7 @@ _CLOCKS = {"current_date", "current_time", "current_timestamp"}
 class InPlace:
     """The changes that a schema editor can make without a rebuild.
 
-    Each public method returns whether it made the change. If it did not, the editor goes Django's way.
+    Each public method returns whether it made the change. If it did not, the editor calls Django's method.
     """
 
     def __init__(self, editor: Any) -> None:
@@ -206,7 +210,8 @@ class InPlace:
             return False  # a key and the columns that refer to it keep the same declared type
         if not self._keeps_expressions(model, new) or not self._may_skip_rebuild(model, instead=old):
             return False
-        # An INSERT that omits the column must now store NULL.
+        # A column that becomes nullable must store NULL when an INSERT omits it. Only a rebuild can remove a default
+        # that add_field() has left in the definition.
         return not (new.null and not new.has_db_default() and self._has_stored_default(model, old))
 
     def _is_large(self, model: Any) -> bool:

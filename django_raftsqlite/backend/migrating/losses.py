@@ -57,7 +57,7 @@ class RefusingLosses(Participant):
         self._refuse([loss for compare in comparisons for loss in compare(after)])
 
     def before_drop(self) -> None:
-        """Refuse if a column's new type has changed a text, as an integer's does with "01067"."""
+        """Refuse the rebuild if a column's new type has changed a text, such as "01067" to the integer 1067."""
         if self.editor.collect_sql or not self.editor.copies_rows:
             return
         table = self.rebuild.table
@@ -130,7 +130,10 @@ class RefusingLosses(Participant):
                 yield from (f"{each} of the column {name}" for each in lost if self._is_unasked(each, *fields))
 
     def _is_unasked(self, trait: str, *fields: Any) -> bool:
-        """Return whether neither form of an altered field has a say in a trait of its column."""
+        """Return whether the migration did not ask for the loss of a column's ``trait``, such as its collation.
+
+        That is so if neither the old nor the new field declares such a trait.
+        """
         if trait.startswith("the collation"):
             return not any(each.db_parameters(self.editor.connection).get("collation") for each in fields)
         return trait != "the expression" or not any(each.generated for each in fields)

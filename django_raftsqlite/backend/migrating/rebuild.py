@@ -30,7 +30,10 @@ OR NOT EXISTS (SELECT 1 FROM pragma_table_info(?1) WHERE pk))"""
 
 
 class Participant:
-    """Something that must outlive a rebuild, or changes what it copies. An object serves one rebuild."""
+    """A hook into a rebuild, which keeps something that Django would lose, changes the copied values, or checks them.
+
+    Each rebuild makes its own objects of the editor's ``_participants``.
+    """
 
     def __init__(self, rebuild: Rebuild) -> None:
         self.rebuild = rebuild
@@ -104,7 +107,7 @@ class Rebuild:
         editor = self.editor
         leaving = [self.deleted] if self.deleted else [old for old, _ in self.altered]
         coming = [new for _, new in self.altered] + ([self.created] if self.created else [])
-        # Otherwise, what others write between the copy and the DROP TABLE would be lost.
+        # Without one transaction, what others write between the copy and the DROP TABLE would be lost.
         with editor.one_transaction(), without_stale(self.model, leaving, coming), ExitStack() as stack:
             for each in self._participants:
                 stack.enter_context(each.around())
@@ -132,7 +135,10 @@ class Rebuild:
         self.editor.create_model(model)
 
     def execute(self, sql: Any) -> None:
-        """Fill the copy, or create an index after the last step. A `%s` in their constants is no parameter."""
+        """Fill the copy, or create an index after the last step.
+
+        The SQL runs without parameters, so that a `%s` within a constant stays as it is.
+        """
         if self._steps:
             self._begin("copy")
             sql = self._copying(str(sql))

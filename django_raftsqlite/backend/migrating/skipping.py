@@ -38,7 +38,10 @@ _TARGET = re.compile(r'(?i)(?:UPDATE|DELETE FROM) (?:ONLY )?(?:"?public"? \. )?(
 
 
 class Skipped(NamedTuple):
-    """A statement that was refused with ``error``. One ``of_empty_table`` has had nothing to do."""
+    """A statement that was refused with ``error``.
+
+    ``of_empty_table`` says that it only updates or deletes rows of an empty table, so that skipping it loses nothing.
+    """
 
     migration: Migration
     sql: str
@@ -71,7 +74,8 @@ class Skipper:
         self._is_running = False
 
     def __call__(self, execute: Callable[..., Any], sql: str, *others: Any) -> Any:
-        if self._is_running:  # another wrapper's step, without which its next ones might lose rows
+        # Never skip a statement that another wrapper runs as one of its steps. Its later steps might then lose rows.
+        if self._is_running:
             return execute(sql, *others)
         self._is_running = True
         try:
@@ -116,7 +120,7 @@ class Skipper:
             return not editor.look_up(f"SELECT 1 FROM {quoted(table)} LIMIT 1")
 
     def _skips(self, skipped: Skipped, context: Any) -> bool:
-        """Name a statement that may be skipped, and return whether it may."""
+        """Return whether a refused statement may be skipped. If so, tell the user, or add it to the trial's log."""
         connection = self._editor.connection
         log = trial_log.get()
         is_listed = str(skipped.migration) in listed(connection)

@@ -118,7 +118,7 @@ class Undeclared:
         return [*filter(self._keeps, table.clauses), *table.parts]
 
     def _keeps(self, clause: Clause) -> bool:
-        """Return whether a clause is none of the model's business."""
+        """Return whether a rebuild must keep a clause, because the model does not account for it."""
         if clause.column is not None and clause.column not in self._columns:
             return True
         if clause.kind == "PRIMARY" or clause.name in self._declared:
@@ -142,7 +142,10 @@ class Undeclared:
         return bool(adds.get(clause.kind))
 
     def _settles(self, each: Piece, old: Any, new: Any) -> bool:
-        """Return whether a column's clause becomes the business of the ``new`` field, or goes with the column."""
+        """Return whether a piece is a clause of the ``old`` field's column that need not be kept.
+
+        That is so if the column is removed (``new`` is None), or if the clause adds nothing to the ``new`` field.
+        """
         return isinstance(each, Clause) and each.column == _column(old) and not (new and self._adds_to(new, each))
 
     def _labels(self, found: Iterable[Piece]) -> list[tuple[str, str]]:
@@ -154,7 +157,8 @@ class Undeclared:
     def views(self, leaving: Collection[str]) -> list[Part]:
         """Return the views and their triggers, if a rebuild must remove them for a moment.
 
-        If one of them may need a column that is ``leaving``, all stay, and SQLite refuses the rebuild by its name.
+        Return none if a view has a `*`, or names a column that is ``leaving``. All views then stay, and SQLite
+        refuses the rebuild with an error that names the view.
         """
         parts = views_of(self._editor, self._table)
         if any(re.search(r"(?i)(SELECT|DISTINCT|[.,])\s*\*", part.sql) for part in parts):
@@ -176,7 +180,10 @@ class Undeclared:
         return _replacing_column(self._editor, self._table, _column(field))
 
     def name_as_kept(self, kept: Iterable[Piece] | None = None) -> None:
-        """Name these pieces, or all undeclared ones, since a later migration may add them under other names."""
+        """Tell the user that these pieces, by default all undeclared ones, were kept.
+
+        That matters because a later migration may add them again under other names.
+        """
         for kind, name in self._labels(self._undeclared(self._read()) if kept is None else kept):
             inform(f"Kept the {kind} {name} of {self._table}.")
 
@@ -242,7 +249,11 @@ def _is_plain_unique(clause: Clause) -> bool:
 
 
 def _ends(each: Piece, old: Any, new: Any) -> bool:
-    """Return whether Django drops such an index or foreign key on PostgreSQL, where it does so under any name."""
+    """Return whether altering a field from ``old`` to ``new`` gives up an index or a constraint on its column.
+
+    An example is a unique index when the field loses ``unique=True``. On PostgreSQL, Django drops such a piece
+    whatever its name is, so it is not kept here either.
+    """
     if isinstance(each, Clause):
         given_up = _is_key(old) if each.parent else _is_plain_unique(each) and old.unique > new.unique
         return given_up and each.keys == [_column(new)]
@@ -257,7 +268,11 @@ def _marked(sql: str) -> str:
 
 
 def _as_kept(clauses: Sequence[Clause]) -> list[Clause]:
-    """Mark the columns. The model has another primary key, so a former one is only unique, and gets no more ids."""
+    """Return the clauses to keep, with KEPT_COLUMN in each column's definition.
+
+    A former primary key becomes merely UNIQUE and loses NOT NULL: the model has another key, so new rows get no
+    value.
+    """
     keys = {clause.column for clause in clauses if clause.kind == "PRIMARY"}
     kept = []
     for clause in clauses:
