@@ -1,7 +1,8 @@
 """``follows`` and ``port_offset``: a further group that lives on the machines of another one.
 
-The *first* group is the one that is followed. A follower has its own log, leader and file. It takes its address, its
-credentials and its initial members from the first group.
+A *group* is a cluster, and the *first* group is the one that is followed. In this module, a *follower* is the group
+that has the option ``follows``, and not a role in Raft. It has its own log, leader and file. It takes its address,
+its credentials and its initial members from the first group.
 """
 
 from __future__ import annotations
@@ -193,7 +194,7 @@ class FirstGroup:
     """A :class:`~..node.api.Discovery` that asks this machine's node of the first group who its members are.
 
     The settings would not do: ``peers`` still names initial members that were replaced long ago. As with initial
-    members from DNS (ADR 11), a group begins only when all initial members have recorded the same list, and an
+    members from DNS, a group begins only when all initial members have recorded the same list, and an
     existing group comes first.
     """
 

@@ -1,8 +1,10 @@
 """The marks by which the members of a cluster learn that they share a local folder.
 
-Each member leaves a mark in its folders, and a folder is shared if it has the marks of a majority of the voters. Only
-one can have those. A job that cleans the folder may delete the marks. So each machine notes those that it has seen,
-and a running member leaves its own again.
+Each member leaves a mark in its folders, and a folder is shared if it has the marks of a majority of the voters. Two
+separate copies of a folder cannot both have a majority.
+
+A scheduled job that cleans the folder may delete the marks. So each machine keeps a note of the marks that it has
+seen, and a running member leaves its own mark again every RENEW_SECONDS.
 """
 
 from __future__ import annotations
@@ -31,11 +33,14 @@ NOTE = "shared-folders"
 RENEW_SECONDS = 2.0
 
 _renewers: dict[Path, threading.Thread] = {}
-"""By a node's folder. Only the thread that runs the receivers of that node's signals changes its entry."""
+"""The thread that renews a node's marks, by the node's folder.
+
+Only the thread that runs the receivers of that node's signals changes its entry.
+"""
 
 
 def lacking(path: Path, node: NodeConfig) -> list[str] | None:
-    """Return the voters of which a folder has no sign, or None if a majority shares it."""
+    """Return None if a majority of the voters shares a folder, or else the voters whose marks were not seen there."""
     voters = _voters(node)
     notes = _read_notes(node)
     identity = _identity(path)

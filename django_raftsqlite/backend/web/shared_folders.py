@@ -39,16 +39,16 @@ from ..nodes import aliases
 from .folder_marks import keep_marks, lacking, leave_mark
 
 RECHECK_SECONDS = 2.0
-"""How long a folder stays accepted. A cluster can grow, and a shared folder can be unmounted."""
+"""The seconds for which a folder stays accepted. A cluster can grow, and a shared folder can be unmounted."""
 SHARING_ADVICE = (
     "Uploads need a storage that all machines share: GroupStorage (docs/files.md), S3, or a network file system. "
     "`manage.py raft files import` moves the existing files into a GroupStorage."
 )
 
 _accepted_until: dict[str, float] = {}
-"""By a storage's location. All threads share it."""
+"""The monotonic time until which a storage's location needs no new check. All threads share it."""
 _takes_uploads_until: dict[tuple[str, str], float] = {}
-"""By location and alias, for the storages that are chosen at run time. All threads share it."""
+"""The same by location and alias, for the storages that are chosen at run time. All threads share it."""
 _saving: ContextVar[tuple[str, str] | None] = ContextVar("raftsqlite_saving_field", default=None)
 """The alias and the description of the field whose file is being saved."""
 
