@@ -5,5 +5,6 @@ their bytes and their equality, and the SQL of constraints, indexes and generate
 
 - ``names`` finds what the name of a collation means, and ``derivation`` which collation an expression has.
 - ``expressions`` holds the translations, and ``queries`` the part of the compiler of SELECT.
-- ``companions`` derives, from each index with text, an index on the keys, and ``editor`` keeps those in line.
+- ``companions`` derives, from each index with text, an index on the keys, its *companion*.
+- ``editor`` creates and drops the companions as the schema changes.
 """

@@ -1,5 +1,6 @@
-"""The companion of an index: the same index with the key of each text, which so has the option's order.
+"""The *companion* of an index: the same index with a sort key in place of each text.
 
+It has the order of ``OPTIONS["collation"]``, and so serves the queries that sort or compare by those keys.
 Companions follow from the stored schema alone, so they need no model, and SQLite renames their tables and columns.
 """
 
@@ -46,7 +47,10 @@ class Companion(NamedTuple):
 
 
 def differences(look_up: LookUp, *, wanted: bool) -> tuple[list[Companion], list[str]]:
-    """Return the companions that are missing, and the names of those that must go. All must, unless ``wanted``."""
+    """Return the companions that are missing, and the names of the stored ones that must be dropped.
+
+    If ``wanted`` is false, the database should have no companions, so all stored ones must be dropped.
+    """
     schema: dict[str, dict[str, list[str]]] = {"table": {}, "index": {}}
     present = {}
     for kind, name, table, sql in look_up(_SCHEMA):

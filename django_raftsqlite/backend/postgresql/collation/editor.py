@@ -13,7 +13,7 @@ from ..inverted.catalog import LookUp
 from .companions import Companion, differences
 
 FEW_ROWS: Final = 1000
-"""The most rows of a table whose missing companions any migration builds."""
+"""Any migration builds the missing companions of a table with at most this many rows."""
 
 COLLATION_OPERATION: Final = re.compile(r'DROP COLLATION "[^"]+"|CREATE COLLATION "[^"]+" \(locale="[^()]+\)')
 """What ``CreateCollation`` and ``RemoveCollation`` execute backwards. Forwards, they execute nothing here."""
@@ -25,7 +25,11 @@ def missing_companions(editor: Any) -> list[Companion]:
 
 
 def update_companions(editor: Any, missing_before: list[Companion]) -> None:
-    """Follow an editor's changes. What a large table lacked before them is left to the switch."""
+    """Create and drop companions after a schema editor's changes.
+
+    A companion in ``missing_before`` was missing before those changes. If its table has more than FEW_ROWS rows, it
+    is left for `raft compatibility` to build.
+    """
     creates = bool(getattr(editor.connection, "collation", None))
     look_up = editor.look_up
     if not (creates or _names(look_up)):

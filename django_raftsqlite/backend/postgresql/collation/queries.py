@@ -85,7 +85,11 @@ class SortingByKeys:
         return self._for_companions(order_by, compared) if Shortcut.INDEX_TERMS.is_on else order_by, group_by
 
     def _for_companions(self, order_by: list[Any], compared: list[Any]) -> list[Any]:
-        """Tell SQLite that a fixed text has a fixed key, and return the rest of the order."""
+        """Adapt WHERE and the order so that a companion can serve them, and return the new order.
+
+        SQLite does not know that `name = 'a'` fixes the sort key of `name` too. So an equality of the keys is added
+        where an index needs it, and a column that equals a constant is dropped from the order.
+        """
         equalities = list(filter(self._is_equality, map(_as_equality, conditions_of(self.where, AND))))
         if needed := [each for each in equalities if _precedes(each.lhs, compared)]:
             terms: list[Any] = [Rewritten(each, by_keys, models.BooleanField()) for each in needed]

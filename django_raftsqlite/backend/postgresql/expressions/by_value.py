@@ -39,6 +39,7 @@ from .types import TEXT, branches, rule_for, type_of_field
 
 _MOST_SPELLINGS = 64
 _MOST_PARAMETERS = 10_000
+"""The most spellings that an equality of JSON lists for one value, and for all its values together."""
 
 
 def _equality_key(node: Any, compiler: Any) -> Sql:
@@ -145,7 +146,11 @@ def _equality(node: Any, compiler: Any) -> Sql | None:
 
 
 def _json_among(node: Any, values: list[Any], compiler: Any) -> Sql:
-    """List all texts of the values if possible, since that needs no Python, and lets an index find them."""
+    """Return the test whether a JSON expression equals one of some values.
+
+    Equal values may be stored as different texts, such as 1 and 1.0. If possible, the SQL lists all those spellings,
+    since that needs no Python, and lets an index find them.
+    """
     lhs = document(node.lhs, compiler)
     texts = [_text_of(each, node, compiler) for each in values]
     spellings = [text and jsonb.spellings(text, _MOST_SPELLINGS) for text in texts]

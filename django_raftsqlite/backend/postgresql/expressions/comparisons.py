@@ -116,7 +116,9 @@ def as_stored_uuid(node: Any, compiler: Any) -> Sql:
 
 
 def _uuid_with_text(node: Any, compiler: Any, lhs: Type) -> Sql | None:
-    """Let a UUID equal its text, with or without hyphens. The left side keeps its index, except a text before `in`.
+    """Let a UUID equal its text, with or without hyphens.
+
+    An index on the left side stays usable, unless that side is a text and the right side is a subquery.
 
     PostgreSQL has no such comparison, but packages such as Wagtail's search write it for SQLite.
     """

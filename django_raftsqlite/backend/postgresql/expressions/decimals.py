@@ -33,7 +33,10 @@ from .types import number_of, rule_for, type_of
 
 _SAFE_DIGITS: Final = 14
 _MAX_TERMS: Final = 8
-"""A float's error stays below half a unit of the last place for this many digits, in up to this many operands."""
+"""The limits for computing in floats: the digits of a term, and the number of its operands.
+
+Within them, a float's error stays below half a unit of the last place, so rounding gives the exact result.
+"""
 _EXACT_POWERS: Final = 22
 """The greatest power of ten that a float holds exactly."""
 
@@ -80,12 +83,15 @@ def exact(node: Any, compiler: Any) -> Sql:
 
 
 def may_hold_anything(node: Any) -> bool:
-    """Return whether an integer is a column in which the setup may have left a fraction or a text."""
+    """Return whether a node is an integer column in the SQLite setup, where it may hold a fraction or a text."""
     return dialect.get().even_count is not None and type(node) is Col and type_of(node).kind == "integer"
 
 
 def as_read(node: Any, sql: Sql, places: int | None) -> Sql:
-    """Return a stored number without the places that its field lacks, if the setup's rows may have such places."""
+    """Return a stored number rounded to its field's places. Only the SQLite setup needs that.
+
+    In the PostgreSQL setup, every stored decimal already has its field's places.
+    """
     count = dialect.get().even_count
     if count is None or places is None or places > _EXACT_POWERS:
         return sql
@@ -168,7 +174,7 @@ class _Term(NamedTuple):
 
 
 def _term(node: Any, compiler: Any) -> _Term | None:
-    """Return a node as a term, or None if the node is none."""
+    """Return a node as a _Term, or None if it cannot be computed in floats."""
     node = types.unwrapped(node)
     found = type_of(node)
     if found.kind not in {"integer", "numeric"} or found.places is None or found.places > _SAFE_DIGITS:

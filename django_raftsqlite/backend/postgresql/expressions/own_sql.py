@@ -21,7 +21,10 @@ from .sql import COMPARISONS, Rewritten, by_django, fill, ordinary, replaced
 
 @translates(ExtraWhere)
 def translation(node: Any, compiler: Any) -> Sql | None:
-    """Return the SQL of a site's node, or None for a window of SQLite's function, or a condition of our own."""
+    """Return the SQL of a site's node: that of its formula, or else what the node itself writes for SQLite.
+
+    Return None for a condition that this package has written, and for a Window without a formula.
+    """
     if not is_sites(node):
         return None
     if not _is_term_of_index(node, compiler) and (formula := types.formula_of(node)) is not None:
@@ -74,7 +77,10 @@ def _with_months(node: Any, compiler: Any) -> Sql | None:
 
 @translates(lookups.In, lookups.Range)
 def _with_bilateral_transforms(node: Any, compiler: Any) -> Sql | None:
-    """Transform each listed value by itself. Django counts on one parameter for each, unlike a formula."""
+    """Apply the bilateral transforms to each listed value separately.
+
+    Django expects one parameter for each transformed value, and a formula may have another number.
+    """
     if not (node.bilateral_transforms and node.rhs_is_direct_value()):
         return None
     given = [each for each in node.rhs if each is not None or isinstance(node, lookups.Range)]

@@ -94,7 +94,7 @@ def call(function: str, *parts: Sql) -> Sql:
 
 
 def is_repeatable(nodes: list[Any], *parts: Sql) -> bool:
-    """Return whether operands may be written several times, because they are short, cheap and without chance."""
+    """Return whether operands may be written several times, because they are short, cheap and not random."""
     return sum(len(sql) for sql, _ in parts) <= _MAX_REPEATED and all(map(_is_simple, nodes))
 
 

@@ -30,10 +30,11 @@ LOCK: Final = "django_raftsqlite.indexes"
 """The lock that keeps processes from doing the same work. Safety does not depend on it."""
 LEASE_SECONDS: Final = 5.0
 DELAY_SECONDS: Final = 1.0
+"""The seconds for which the thread sleeps before it checks whether it has been woken, and looks for work."""
 COUNT_SECONDS: Final = 60.0
 """The least time between two counts of the tables' rows, and between two attempts after an unexpected error."""
 BRIEF_SECONDS: Final = 0.5
-"""The age from which another transaction is left undisturbed."""
+"""The thread does not write while a transaction of this age, in seconds, runs or has the write lock."""
 WORK_SECONDS: Final = 0.002
 """The time for which the thread computes before it rests for as long."""
 
@@ -104,7 +105,7 @@ class Maintenance:
             if not due and not has_dead_entries(look_up):
                 return False
         if any(lock["name"] == LOCK and lock["holder"] for lock in self._node.status()["locks"]):
-            raise LockTimeout("another process is at work")  # a request would cost a log entry
+            raise LockTimeout("another process is at work")  # asking for the lock would cost a log entry
         self._yield_to_writers()
         held = self._node.lock(LOCK, lease=LEASE_SECONDS, wait=0)
         try:
@@ -128,7 +129,10 @@ class Maintenance:
         self._rested = monotonic()
 
     def _yield_to_writers(self) -> None:
-        """Wait while a long transaction has the write lock. If it yielded, it would repeat its work."""
+        """Wait while a long transaction is at work. A write could make it yield the write lock, and repeat its work.
+
+        Raise TransactionConflict after COUNT_SECONDS.
+        """
         self._rest(min(monotonic() - self._rested, BRIEF_SECONDS / 5))
         deadline = monotonic() + COUNT_SECONDS
         while any(

@@ -238,7 +238,10 @@ def is_volatile(node: Any) -> bool:
 
 
 def is_constant(node: Any) -> bool:
-    """Return whether a node has the same value in all rows. Its SQL could be taken for a column's position."""
+    """Return whether a node has the same value in all rows.
+
+    ORDER BY and GROUP BY leave such a node out, since SQLite could take its SQL for the position of a column.
+    """
     if node.contains_aggregate or node.contains_over_clause or is_volatile(node):
         return False
     leaves = (each for each in walk(node) if not getattr(each, "get_source_expressions", list)())

@@ -37,7 +37,12 @@ def name_at(place: int) -> str:
 
 
 class Shape(NamedTuple):
-    """A column of :class:`Rows`. It ``is_exact`` with a decimal's exact form, and ``is_computed`` unless stored."""
+    """The description of one column of :class:`Rows`. ``field`` stands for its type.
+
+    - ``is_exact``: the column has a decimal's exact form, and not a number.
+    - ``is_computed``: it is an expression, and not a plain column.
+    - ``is_volatile``: computing it again may give another value, as with `random()`.
+    """
 
     name: str
     field: Any
@@ -94,7 +99,10 @@ def own_collation(node: Any, compiler: Any) -> str | None:
 
 
 def passed_on(node: Any, compiler: Any, *, is_exact: bool, is_compared: bool = False) -> Sql:
-    """Return the SQL of a subquery's column. If it ``is_compared``, SQLite finds equal values equal."""
+    """Return the SQL of a subquery's column.
+
+    With ``is_compared``, as for DISTINCT, exact decimals and JSON get a collation that compares them by value.
+    """
     if is_exact:
         sql = quick_decimals.exact(node, compiler)
         return fill("CAST({0} AS TEXT) COLLATE pg1_decimal", sql) if is_compared else sql
@@ -119,11 +127,12 @@ def aliased(parts: Sequence[Sql], names: Sequence[str]) -> list[Sql]:
 
 @dataclass(frozen=True)
 class Select:
-    """The clauses of a SELECT. A union or VALUES is the ``source`` of one, which is ``bare`` if it adds nothing.
+    """The clauses of a SELECT. A union or VALUES is represented as `SELECT * FROM (...)`.
 
     - ``columns`` may have literals without a type, since an INSERT or a union may give them one.
     - ``beginning`` is the WITH clause, ``limit`` has LIMIT and OFFSET, and ``lock`` stands for FOR UPDATE.
     - ``has_one_row`` says that there is at most one row.
+    - ``bare`` has the inner rows of such a `SELECT *`, until a clause is changed. They can be used without it.
     """
 
     reading: Reading
@@ -164,7 +173,7 @@ class Select:
         return outer.changed(columns=[own if kind(own.node) == "unknown" else passed for own, passed in both])
 
     def sql(self, columns: Sequence[Sql], *, needs_where: bool = False) -> Sql:
-        """Return the SELECT of these columns. Before ON CONFLICT, SQLite's grammar ``needs_where``."""
+        """Return the SELECT of these columns. ``needs_where`` forces a WHERE, as SQLite needs before ON CONFLICT."""
         compiler = self.reading.compiler
         parts = [self.beginning, ("SELECT DISTINCT " if self.is_distinct else "SELECT ", []), joined(", ", columns)]
         parts += [] if columns else [("1", [])]
@@ -239,7 +248,11 @@ class Select:
 
 
 def _must_be_computed_once(node: Any) -> bool:
-    """Return whether a column is random, or computed from a computed one. SQLite's copies of that would multiply."""
+    """Return whether SQLite must not copy a subquery's column to each place that uses it.
+
+    The copies of a random value would differ. Those of an expression that is computed from another subquery's
+    computed column would multiply with each level.
+    """
     inner = list(walk(node))
     is_computed_twice = len(inner) > 1 and any(getattr(each, "is_derived", False) for each in inner)
     return is_computed_twice or is_volatile(node)
