@@ -80,8 +80,8 @@ class Gateway:
     """The operations that a service, such as the cache, may perform on this process's node. Any thread may use them.
 
     A gateway's reads and writes are not part of the caller's transaction. The methods raise the driver's PEP 249
-    exceptions, not Django's. Two gateways are equal if they refer to the same open node. That of a read-only alias
-    neither writes nor locks.
+    exceptions, not Django's. Two gateways are equal if they refer to the same open node. The gateway of a
+    read-only alias refuses writes and locks.
     """
 
     _node: ProcessNode

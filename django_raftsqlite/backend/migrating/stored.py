@@ -42,7 +42,7 @@ class Part(NamedTuple):
 
 
 class Table(NamedTuple):
-    """A table's definition and ``parts``, which are its indexes and all triggers that name it, but a watch's."""
+    """A table's definition and ``parts``: its indexes, and the triggers that name it, except the change feed's."""
 
     name: str
     clauses: list[Clause]
@@ -65,7 +65,11 @@ def read_table(editor: Any, table: str) -> Table:
 
 
 def after_renaming(editor: Any, table: Table, renamed: Mapping[str, str]) -> Table:
-    """Return the table as it would be with other names for columns. Only SQLite can tell which words mean those."""
+    """Return the table as it would be with its columns ``renamed``.
+
+    Only SQLite can tell which words of the SQL mean a column. So the columns are really renamed, and that is rolled
+    back.
+    """
     texts = [part.sql for part in table.parts] + [each.sql for each in table.clauses if each.kind != "COLUMN"]
     renamed = {old: new for old, new in renamed.items() if folded(old) in table.columns}
     if not any(folded(old) in names(text) for old in renamed for text in texts):
@@ -110,7 +114,10 @@ def views_of(editor: Any, table: str) -> list[Part]:
 
 
 def with_siblings(editor: Any, triggers: Sequence[Part]) -> list[Part]:
-    """Return triggers among all others of their tables, in the order of creation, which decides that of firing."""
+    """Return ``triggers`` together with all other triggers of their tables, in the order of their creation.
+
+    That order decides in which order they fire, so they must be dropped and created again together.
+    """
     given = {each.name: each for each in triggers}
     tables = {each.table for each in triggers}
     stored = map(Part._make, editor.look_up(_PARTS, "") if triggers else ())

@@ -126,7 +126,11 @@ def _replaced(alias: str, settings_dict: dict[str, Any]) -> Iterator[None]:
 
 @dataclass
 class Outcome:
-    """What one alias's migrations have skipped, which of them the settings have ``listed``, and what still fails."""
+    """The result of the trial of one alias's migrations.
+
+    ``skipped`` has the skipped statements, and ``listed`` the migrations in which the settings already allow
+    skipping. ``failures`` describes what fails even so.
+    """
 
     alias: str
     listed: list[str]

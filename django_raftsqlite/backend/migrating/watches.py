@@ -1,9 +1,13 @@
 """What a database stores for the change feed, and how that follows the schema.
 
-Four triggers on each watched table append to :data:`CHANGES`. They fire at apply, so the ids are consecutive and in
-commit order. :data:`WATCHED` lists those tables, since a rebuild drops their triggers. It has each one's definition,
-and the id ``since`` which the triggers have seen all changes. A change's operation is followed by JSON, which has
-the values of each foreign key if the table has several, and so may be a link.
+Four triggers on each watched table append to :data:`CHANGES`. They fire when a write is applied, so the ids are
+consecutive and in commit order.
+
+:data:`WATCHED` lists the watched tables, since a rebuild drops their triggers. For each, it has the table's SQL, and
+in ``since`` the id from which on the triggers have seen all changes.
+
+In a change, the name of the operation is followed by a JSON object. If the table has several foreign keys, and so may
+link two other tables, the object has the values of those keys. Otherwise it is empty.
 """
 
 from __future__ import annotations
@@ -39,7 +43,10 @@ _TRIGGERS = f"sqlite_schema WHERE type = 'trigger' AND name GLOB '{CHANGES}_on_*
 _TRIGGERS_OF = f"SELECT name, sql FROM {_TRIGGERS} AND tbl_name = ?1 COLLATE NOCASE"
 _FIRING_FIRST = f"""{_TRIGGERS_OF} AND rowid > (SELECT ifnull(max(rowid), 0) FROM sqlite_schema
     WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE AND {service_tables.NOT_DERIVED})"""
-"""Ours that are newer than the project's triggers. The newest fires first, and `RAISE(IGNORE)` skips the rest."""
+"""Selects our triggers on a table that are newer than all of the project's.
+
+Ours must be: SQLite fires the newest trigger first, and a `RAISE(IGNORE)` in one of the project's skips the rest.
+"""
 _DEFINITION = "SELECT sql FROM sqlite_schema WHERE type = 'table' AND rootpage AND name = ?1 COLLATE NOCASE"
 _COLUMNS = "SELECT name FROM pragma_table_info(?1)"
 _FOREIGN_KEYS = f"""{_COLUMNS} WHERE name GLOB '*_id' OR name IN (SELECT "from" FROM pragma_foreign_key_list(?1))"""
