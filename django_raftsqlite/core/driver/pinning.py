@@ -23,7 +23,11 @@ _SHAPE = re.compile(
 
 
 class CannotPin(Exception):
-    """An INSERT was given new ids that cannot be reserved."""
+    """The ids that an INSERT was given cannot be written into its SQL, so a rerun might give its rows other ids.
+
+    Either the ids cannot be reserved, or the statement has another form than :func:`pin` handles, such as
+    `INSERT ... SELECT` or `INSERT OR REPLACE`.
+    """
 
 
 @dataclass(slots=True)

@@ -23,7 +23,7 @@ from .nodes import Row, Written, kind, left_side, null, repeatable, retyped
 
 
 def call(function: str, field: Any, *arguments: Any) -> Any:
-    """Return the call of one of SQLite's functions, or of ours."""
+    """Return a call of a SQL function, SQLite's or this package's, whose result has the type of ``field``."""
     places = ", ".join(f"{{{place}}}" for place in range(len(arguments)))
     return Written(f"{function}({places})", field, *arguments)
 
@@ -50,7 +50,11 @@ def _has_no_positions(node: Any) -> bool:
 
 
 def _apart(node: Any) -> Any:
-    """Keep a step apart from the next. In a chain of the ORM's, a number means a position and also a key."""
+    """Wrap a KeyTransform, so that a further KeyTransform on it is not merged with it into one JSON path.
+
+    In a path of several steps, a number matches both an array's position and an object's key, as with `#>`. But
+    `doc -> 'a' -> 0` must match only the position, and so must not become the path `{a,0}`.
+    """
     return retyped(node, JSONB) if isinstance(node, keys.KeyTransform) else node
 
 
@@ -154,7 +158,7 @@ def json_array(values: Sequence[Any], field: Any) -> Any:
 
 
 def json_object(arguments: Sequence[Any], field: Any) -> Any:
-    """Return the object of some keys and values, which take turns."""
+    """Return the JSON object for the arguments `key, value, key, value, ...`."""
     if len(arguments) % 2:
         raise invalid("argument list must have even number of elements")
     given = zip(arguments[::2], arguments[1::2], strict=True)
@@ -238,7 +242,8 @@ def subscripted(whole: Any, positions: list[Any]) -> Any:
         return whole
     if kind(whole) != "array":
         raise invalid(f"cannot subscript type {datatypes.shown(kind(whole))}")
-    # A position before the first is beyond any array too. A part of an array with more dimensions is NULL.
+    # Positions count from 1. A lower one is replaced by 2**31 - 1, which no array reaches, and so gives NULL.
+    # Too few positions, such as `a[1]` for an array of two dimensions, also give NULL.
     places = range(1, len(positions) + 1)
     steps = [f"'[' || iif({{{place}}} < 1, {2**31 - 1}, {{{place}}} - 1) || ']'" for place in places]
     path = f"'$' || {' || '.join(steps)}"

@@ -1,6 +1,6 @@
 """Reads the queries and the expressions within CREATE and ALTER. The rest of such a statement stays SQLite's.
 
-The parser says where a constraint begins, but not where anything ends. So SQLite's tokens give the ends.
+PostgreSQL's parser says where a constraint begins, but not where it ends. The ends are found with SQLite's tokens.
 """
 
 from __future__ import annotations
@@ -53,7 +53,10 @@ def stored_expression(tree: Tree, relation: Relation, scope: Scope, column: Any 
 
 
 def read_definition(statement: str, tree: Tree, text: str, scope: Scope) -> Sql:
-    """Return a CREATE or an ALTER, given the kind and the parts of its tree, and its text."""
+    """Return the ``text`` of a CREATE or an ALTER with its queries and expressions translated for SQLite.
+
+    ``statement`` is the parser's name for it, such as "IndexStmt". Raise OnlyForSqlite if nothing is to be replaced.
+    """
     edits = sorted(_EDITS[statement](tree, text, scope)) if statement in _EDITS else []
     if not edits:
         raise OnlyForSqlite
@@ -66,13 +69,13 @@ def read_definition(statement: str, tree: Tree, text: str, scope: Scope) -> Sql:
 
 
 def _after_keyword(text: str, keyword: str) -> int:
-    """Return where the first of a keyword ends that is not within parentheses."""
+    """Return the position just after the first ``keyword`` that is outside all parentheses."""
     return next(start + len(keyword) for start, token in outer_tokens(text) if token.text.upper() == keyword)
 
 
 def _query(tree: Tree, text: str, scope: Scope, *, lists_types: bool) -> Iterator[Edit]:
     has_ending = "skipData" in tree.get("into", ()) or tree.get("withCheckOption") not in {None, "NO_CHECK_OPTION"}
-    if has_ending or "SelectStmt" not in tree["query"]:  # SQLite says that it lacks those
+    if has_ending or "SelectStmt" not in tree["query"]:  # left as it is, for SQLite to refuse
         return
     sql, columns = _stored_query(tree, scope)
     types = " ".join(name_of_type(field_of_value(each.node)) for each in columns)
@@ -162,7 +165,9 @@ def _table(tree: Tree, text: str, scope: Scope) -> Iterator[Edit]:
     nodes = list(nodes_of(tree.get("tableElts") or tree.get("cmds") or []))
     definitions = [parts for name, parts in nodes if name == "ColumnDef"]
     name = tree["relation"]["relname"]
-    is_models = "cmds" not in tree and scope.reading.catalog.has_model(name)  # `migrate` says how to mend that table
+    # SQLite does not number the rows of a `serial` column, so that type is refused, except in the CREATE TABLE of a
+    # model's table. There, `migrate` later reports a key that gives new rows no id, and says how to repair it.
+    is_models = "cmds" not in tree and scope.reading.catalog.has_model(name)
     serials = _SERIALS & {name_of(each["typeName"]["names"]) for each in definitions if "typeName" in each}
     if serials and not is_models:
         raise unsupported(f"the type {min(serials)}, which gives no numbers here, unlike integer PRIMARY KEY,")

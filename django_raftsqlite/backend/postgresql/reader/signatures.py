@@ -1,7 +1,11 @@
 """Chooses among a function's signatures, and converts the arguments for the chosen one.
 
-A signature lists the kinds of the arguments, as in "text integer". Three dots repeat the last kind. Beside the kinds
-of the table there are "number" and "moment", which keep an argument's own type, and "any".
+A signature lists the kinds of the arguments, as in "text integer". Three dots repeat the last kind zero or more
+times: "text any ..." takes a text, and then any number of further arguments.
+
+A kind is a key of ``_FIELDS``, or "any". An argument is converted to that kind's type, with these exceptions, which
+keep their own type: an integer, a decimal or a float for "number"; a date or a timestamp for "moment"; an array for
+"array"; and every argument for "any".
 """
 
 from __future__ import annotations
@@ -50,11 +54,14 @@ _UNLISTED: Final = {
     "unaccent": ("text text",),
     "width_bucket": ("any array",),
 }
-"""The further signatures that PostgreSQL has for some listed functions. They are refused, and not called missing."""
+"""The signatures that PostgreSQL has for these functions, but this package lacks.
+
+The error for a call that fits one says that the call is unsupported, and not that the function "does not exist".
+"""
 
 
 def _wanted(signature: str, count: int) -> list[str] | None:
-    """Return the kind of each of so many arguments, or None if a signature takes another number of them."""
+    """Return the kind of each of ``count`` arguments, or None if the signature does not take that many."""
     wanted = signature.split()
     if wanted[-1:] == ["..."]:
         *fixed, repeated, _ = wanted
@@ -63,7 +70,7 @@ def _wanted(signature: str, count: int) -> list[str] | None:
 
 
 def takes(signatures: Signatures, count: int) -> bool:
-    """Return whether a function takes so many arguments."""
+    """Return whether one of a function's signatures takes ``count`` arguments."""
     return any(_wanted(each, count) is not None for each in signatures)
 
 

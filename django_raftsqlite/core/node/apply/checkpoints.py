@@ -26,9 +26,9 @@ FIRST_WAIT_SECONDS = 0.005
 
 Each further attempt waits twice as long.
 """
-MAX_WAIT_SECONDS = 0.1
-OVERSIZED_WAIT_SECONDS = 2.0  # the longest wait once the WAL exceeds FAR_ABOVE times the limit
-IDLE_WAIT_SECONDS = 0.1  # the shortest wait while no entry is queued
+MAX_WAIT_SECONDS = 0.1  # the limit of that doubling
+OVERSIZED_WAIT_SECONDS = 2.0  # replaces MAX_WAIT_SECONDS once the WAL exceeds FAR_ABOVE times its size limit
+IDLE_WAIT_SECONDS = 0.1  # while no log entry is queued, an attempt gives readers at least this long to finish
 
 FIRST_PAUSE_SECONDS = 0.1
 PAUSE_FACTOR = 20
@@ -115,7 +115,7 @@ class Checkpoints:
             self._frames = frames
             self._quiet_since = now
         elif written < frames and now - self._quiet_since >= QUIET_SECONDS and self._write_back_fits():
-            with suppress(apsw.Error, LostWrite):  # the next entry will meet a lasting error
+            with suppress(apsw.Error, LostWrite):  # if the error lasts, applying the next entry will raise it
                 self._file.wal.write_back()
 
     def _write_back_fits(self) -> bool:

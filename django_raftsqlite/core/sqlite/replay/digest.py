@@ -30,9 +30,13 @@ that fits in memory is always within the limit, even if the file stores text in 
 """
 
 _MAX_BY_ROW_BYTES = 1024 * 1024  # a larger changeset gets no hash that ignores row order
-_MAX_KEY_COLUMNS = 127  # versions of SQLite differ in how many hundreds they can record
+_MAX_KEY_COLUMNS = 127  # in a primary key. SQLite can record some hundreds, but how many depends on its version
 
-_FIRST_CHECK_STEPS = 128  # steps of SQLite's virtual machine: about ten rows
+_FIRST_CHECK_STEPS = 128
+"""The steps of SQLite's virtual machine (about ten rows) after which a recording's memory use is first checked.
+
+The interval doubles after each check that finds the recording below a quarter of its memory limit.
+"""
 
 # Neither typeof() nor octet_length() loads the value.
 _SIZE = "CASE WHEN typeof({0}) IN ('text', 'blob') THEN octet_length({0}) ELSE 0 END"
@@ -232,7 +236,8 @@ def by_key(changeset: bytes, one_write: bool = False) -> bytes:
     ``one_write`` says that only one row was written, once. If that makes one change, all versions list it alike.
     """
     is_single = one_write and len([*apsw.Changeset.iter(changeset)]) == 1
-    if len(changeset) >= _STREAM_ABOVE or (is_single and changeset[1] <= _MAX_KEY_COLUMNS):  # the number of columns
+    # Byte 1 of a changeset is its first table's number of columns, if that is below 128.
+    if len(changeset) >= _STREAM_ABOVE or (is_single and changeset[1] <= _MAX_KEY_COLUMNS):
         return changeset
     packed = _packer().pack
     rows = dict[bytes, Any]()

@@ -90,7 +90,10 @@ def definitions(sql: str) -> list[str]:
 
 
 def clauses_of(sql: str) -> list[Clause]:
-    """Return the clauses of a `CREATE TABLE`."""
+    """Return the table's constraints in a `CREATE TABLE`, and the pieces of each column's definition, in order.
+
+    For example, `(n int NOT NULL, UNIQUE (n))` has three clauses: `n int`, `NOT NULL` and `UNIQUE (n)`.
+    """
     return [clause for definition in definitions(sql) for clause in _clauses(definition)]
 
 
