@@ -1,4 +1,4 @@
-"""The aggregates and the window functions. Each builder gets a :class:`Group` first."""
+"""The aggregates and the window functions. The first argument of each builder is the call's :class:`Group`."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Over(NamedTuple):
 
 
 class Group(NamedTuple):
-    """The rows that a call takes: only the distinct ones, in an order, those that meet a condition, or a window's."""
+    """A call's DISTINCT, ORDER BY, FILTER and OVER, which say what rows an aggregate or a window function takes."""
 
     is_distinct: bool = False
     order: Sequence[Any] = ()
@@ -43,17 +43,20 @@ class Group(NamedTuple):
     over: Over | None = None
 
     def of(self, aggregate: Any, field: Any = None) -> Any:
-        """Return one of Django's aggregates over these rows. Without a field, the translations find its type."""
+        """Apply DISTINCT and OVER to one of Django's aggregates. Without ``field``, its operands decide its type."""
         aggregate.distinct = self.is_distinct
         aggregate.output_field = field or typed(aggregate).output_field
         return self.in_window(aggregate)
 
     def django(self, function: Any, *nodes: Any, **options: Any) -> Any:
-        """Return an instance of one of Django's classes of aggregates, with the condition."""
+        """Return an instance of ``function``, one of Django's aggregate classes, with this group's FILTER."""
         return function(*nodes, filter=self.condition and all_of([self.condition]), **options)
 
     def named(self, function: str, field: Any, *nodes: Any) -> Any:
-        """Return an aggregate that ``collecting`` translates by its name. Django's classes for them need psycopg."""
+        """Return an aggregate such as "ARRAY_AGG", which ``collecting`` translates by the name of its function.
+
+        It is a plain ``Aggregate``, because Django's classes for these functions need psycopg.
+        """
         aggregate = self.django(models.Aggregate, *nodes)
         aggregate.function = aggregate.name = function
         aggregate.order_by = OrderByList(*self.order) if self.order else None
@@ -87,7 +90,7 @@ def _simple(function: Any, **options: Any) -> Callable[..., Any]:
 
 
 def _total(function: Any) -> Signatures:
-    """Return sum() or avg(). SQLite computes those of a value of an unknown type: an integer or a float."""
+    """Return the signatures of sum() or avg(). For a value of an unknown type, SQLite's own aggregate is called."""
 
     def build(group: Group, node: Any) -> Any:
         if kind(node) == "other":
@@ -124,7 +127,7 @@ def _json(field: Any, group: Group, node: Any) -> Any:
         value = containers.json_value(node, field) if isinstance(node, Row) else node
         value = canonical(value) if kind(value) == "json" else resolved(value)
         return retyped(group.named("JSONB_AGG", JSONB, value), field)
-    # The aggregate takes what it finds in a JSON field as it is.
+    # The value is converted to JSON here. Its field then tells the aggregate not to convert it again.
     value = Written("json_quote({0})", JSONB, containers.embedded(node, field))
     return retyped(group.named("JSONB_AGG", JSONB, value), field)
 
@@ -163,7 +166,7 @@ def _mode(group: Group) -> Any:
 
 
 def _chosen(group: Group, values: Any, place: Any) -> Any:
-    """Return one of the sorted values of WITHIN GROUP."""
+    """Return the element at ``place`` in ``values``, the sorted array of the values of WITHIN GROUP."""
     field = field_of_value(group.order[0].expression)
     if field is datatypes.NUMERIC or kind_of_field(field) in {"array", "json"}:
         raise unsupported("percentile_disc() or mode() of arrays, of JSON, or of decimals whose places vary,")

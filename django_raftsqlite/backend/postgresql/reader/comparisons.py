@@ -34,7 +34,10 @@ def no_operator(symbol: str, *nodes: Any) -> Exception:
 
 
 def _comparable(symbol: str, left: Any, *others: Any) -> list[Any]:
-    """Return nodes that the ORM's lookups can compare. Those convert among numbers and among moments themselves."""
+    """Convert the operands of a comparison to a common type, so that the ORM's lookups can compare them.
+
+    Numbers, dates and timestamps keep their types, since the translations of the lookups convert those.
+    """
     nodes = [each.length(360) if kind(each) == "months" else each for each in (left, *others)]
     if len(nodes) == 2 and kind(nodes[0]) != kind(nodes[1]) and not {"unknown", "row"} & {*map(kind, nodes)}:
         nodes = [adopted(each, field_of_value(other)) for each, other in zip(nodes, reversed(nodes), strict=True)]
@@ -74,7 +77,7 @@ def _compare_rows(symbol: str, members: list[tuple[Any, Any]]) -> Any:
     found = compare(symbol, *members[-1])
     for pair in reversed(members[:-1]):
         first, second = (repeatable(each, "the order of rows") for each in pair)
-        # The first of the two conditions lets SQLite use an index.
+        # `(a, b) < (c, d)` becomes `a <= c AND (a < c OR b < d)`. The first condition lets SQLite use an index.
         found = all_of([compare(f"{symbol[0]}=", first, second), any_of([compare(symbol[0], first, second), found])])
     return found
 
@@ -107,7 +110,8 @@ def is_null(node: Any, *, is_negated: bool) -> Any:
     if isinstance(node, Row):
         return all_of([is_null(each, is_negated=is_negated) for each in node.operands])
     value = node.rest if kind(node) == "months" else resolved(node)
-    if isinstance(value, models.Value):  # Django would answer by an exception
+    # For a constant, Django's IsNull would raise EmptyResultSet or FullResultSet instead of returning SQL.
+    if isinstance(value, models.Value):
         return Written("(1)" if is_negated == (value.value is not None) else "(0)", BOOLEAN)
     return lookups.IsNull(left_side(value), not is_negated)
 

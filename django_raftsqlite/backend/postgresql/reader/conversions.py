@@ -75,7 +75,11 @@ def _checked_kind(node: Any) -> str:
 
 
 def _common(fields: list[Any], context: str, *, pads: bool = False) -> Any:
-    """Return the common type of some fields. The decimals in an array all get the most places, if ``pads`` is set."""
+    """Return the common type of some fields.
+
+    ``pads`` is for the elements of arrays: decimals with 1 and with 3 places then give 3 places. Without it, they
+    give a `numeric` whose places vary.
+    """
     kinds = list(dict.fromkeys(map(kind_of_field, fields)))
     if len(kinds) > 1 and not ({*kinds} <= {*NUMBERS} or {*kinds} <= {*MOMENTS}):
         raise invalid(f"{context} types {shown(kinds[0])} and {shown(kinds[-1])} cannot be matched")
@@ -89,7 +93,7 @@ def _common(fields: list[Any], context: str, *, pads: bool = False) -> Any:
 
 
 def converted(node: Any, field: Any) -> Any:
-    """Return a node in the kind of a field. A number keeps its size and its places, if it has that kind already."""
+    """Convert a node to the kind of a field. A number that has that kind already keeps its size and its places."""
     source = kind(node)
     target = kind_of_field(field)
     if source == "unknown":
@@ -192,13 +196,14 @@ _STORED_AS: Final = {
     "duration": "integer",
     "boolean": "integer",
 }
-"""The kinds that SQLite's own types do not tell from another."""
+"""The kinds for which SQLite has no type of its own, each with the kind that it is stored as."""
 
 
 def adopted(node: Any, field: Any) -> Any:
-    """Return a node, or its value in a field's type if it is a column without a model that may hold such values.
+    """Give a column without a model the type of ``field``, if SQLite stores that type in such a column.
 
-    CREATE TABLE AS, for example, declares a column of UUIDs as text.
+    For example, CREATE TABLE AS declares a column of UUIDs as text. When that column is compared with a UUID, it is
+    read as a UUID. Any other node is returned unchanged.
     """
     target = kind_of_field(field)
     if not getattr(getattr(node, "target", None), "is_of_schema", False) or _STORED_AS.get(target) != kind(node):
@@ -219,7 +224,7 @@ def as_text(node: Any) -> Any:
 
 
 def equality_key(node: Any, field: Any) -> Any:
-    """Return a key of the field's type. SQLite finds two keys equal if PostgreSQL finds their values equal."""
+    """Convert a node to the field's type, in a form for which SQLite's equality agrees with PostgreSQL's."""
     return by_value(converted(node, JSONB if kind_of_field(field) == "json" else field))
 
 
@@ -259,5 +264,5 @@ def assignment(node: Any, column: Any) -> Any:
 
 
 def may_become_number(column: Any) -> bool:
-    """Return whether a column of texts has a declared type for which SQLite makes numbers of digits."""
+    """Return whether a column holds texts, but has a declared type for which SQLite would store '123' as a number."""
     return getattr(column, "declared_type", None) in {"uuid", "json", "jsonb"}

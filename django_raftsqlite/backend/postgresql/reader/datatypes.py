@@ -67,7 +67,7 @@ JSON: Final[Any] = PlainJson()
 TSVECTOR: Final[Any] = SearchType(name="tsvector")
 TSQUERY: Final[Any] = SearchType(name="tsquery")
 UNTYPED: Final[Any] = models.Field()
-"""Stands for a type that is not known, such as that of a project's function. Its kind is "other"."""
+"""Stands for a type that is not known, such as the result of a project's function. Its kind is "other"."""
 
 
 @lru_cache(maxsize=1024)
@@ -130,7 +130,7 @@ _SHOWN: Final = {
 
 
 def field_for(found: types.Type) -> Any:
-    """Return the field of a scalar type. A constant text has the kind "unknown"."""
+    """Return the field of a scalar type. The kind "unknown", which a string literal has, gives ``TEXT``."""
     if found.kind == "integer":
         return _INTEGERS[found.bits]
     if found.kind == "numeric":
@@ -163,7 +163,7 @@ def shown(kind: str) -> str:
 
 
 def name_of_type(field: Any) -> str:
-    """Return the name from which :func:`type_named` gives a field of this module back."""
+    """Return a name for one of this module's fields, such as "numeric:2[]". :func:`type_named` is the inverse."""
     if is_array(field):
         return f"{name_of_type(field.base_field)}[]"
     if isinstance(field, models.DecimalField) and field.decimal_places is not None:

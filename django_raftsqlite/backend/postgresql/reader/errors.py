@@ -1,4 +1,4 @@
-"""The errors about a text of SQL. They have the classes that PostgreSQL's have in Django."""
+"""The reader's errors about a text of SQL. Each has the class that Django would raise for PostgreSQL's error."""
 
 from __future__ import annotations
 
@@ -47,7 +47,11 @@ def only_known(tree: dict[str, Any], kind: str, known: frozenset[str]) -> None:
 
 @contextmanager
 def naming(sql: str, owner: str = "") -> Iterator[None]:
-    """Add the text, and what to do about it, to the block's errors. ``owner`` is the class that wrote the text."""
+    """Extend the message of a reader's error from the block with the SQL, and with advice on what to do.
+
+    ``owner`` is the name of the class that wrote the SQL, if any. If such blocks are nested, only the innermost one
+    extends the message.
+    """
     try:
         try:
             yield

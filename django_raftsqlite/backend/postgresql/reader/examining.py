@@ -1,7 +1,8 @@
-"""Says what the reader makes of a text, without a database and without the values of the text's parameters.
+"""Predicts what the reader does with a text, without a database and without the values of its parameters.
 
-The reader gets NULL for each value, and columns without a type for each table that no model describes. If it needed
-such a substitute, its error counts only if no value and no table could have avoided it.
+The reader gets *substitutes*: NULL for each value, and columns without a type for each table that no model describes.
+A substitute can itself cause an error. So if one was needed, an error counts as a refusal only if the reader would
+raise it for all values and all tables.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from .tables import Catalog, Table, named
 from .texts import Parsed, parse_with
 
 HOLE: Final = "_unknown_"
-"""Stands for a part of the SQL that is known only at run time."""
+"""The name that stands for a *hole*: a part of the SQL text that is known only at run time."""
 
 _ABOUT_SYNTAX: Final = (
     *("the syntax ", "the statement ", "the function ", "the type ", "the system column "),
@@ -43,11 +44,11 @@ _ABOUT_SYNTAX: Final = (
     *("WITH ORDINALITY", "an assignment to a part"),
     *("a field of a row", "a slice of several", "a string of bits", "CURRENT_", "SESSION_USER", "LOCALTIME"),
 )
-"""The beginnings of the reader's reasons that depend on no value and on no table."""
+"""How those of the reader's error messages begin that depend on no parameter's value and on no table."""
 _OF_VALUES: Final = frozenset(("whereClause", "havingClause", "limitCount", "limitOffset", "valuesLists"))
 """The clauses in which a hole adds no name that the rest of the statement could use."""
 _ESCAPES: Final = frozenset(("like_escape", "similar_to_escape"))
-"""The calls that the parser makes of ESCAPE and SIMILAR TO."""
+"""The functions into whose calls the parser turns ESCAPE and SIMILAR TO."""
 
 
 class Outcome(Enum):
@@ -79,7 +80,11 @@ class _AnyTable(Table):
 
 
 class _Models(Catalog):
-    """The models' tables, unless the SQL ``is_old``. ``has_others`` is set once the SQL names another table."""
+    """A catalog of the models' tables, in which any other table is an :class:`_AnyTable`, except for `pg_*`.
+
+    With ``is_old``, the models' tables count as unknown too. ``has_others`` is set once the SQL names an unknown
+    table.
+    """
 
     def __init__(self, connection: Any, *, is_old: bool) -> None:
         super().__init__(connection, lambda *_: ())
@@ -99,8 +104,8 @@ def examine_statement(sql: str, connection: Any, *, is_whole: bool, is_old: bool
     """Return what happens to a cursor's statement.
 
     - ``sql`` is one statement in Django's style, and ``connection`` belongs to the PostgreSQL setup.
-    - Unless the text ``is_whole``, the program may add to it or format it.
-    - SQL that ``is_old`` may be for the tables of the past.
+    - ``is_whole`` is false if the program may still add to the text, or format it.
+    - ``is_old`` marks SQL, such as a migration's, that may name tables and columns which the models no longer have.
     """
     if sqlites.says_so(sql):
         return Examination(Outcome.SQLITES)
@@ -133,7 +138,10 @@ def _read(sql: str, connection: Any, *, is_whole: bool, is_old: bool) -> Examina
 
 
 def _is_certain(reason: str, parsed: Parsed, catalog: _Models) -> bool:
-    """Return whether the reader has met no substitute, or none that could have caused a missing column."""
+    """Return whether no substitute can have caused the reader's error, whose message is ``reason``.
+
+    That holds if the reader has needed none. A missing column is also certain if only parameters were substituted.
+    """
     if catalog.has_others or HOLE in str(parsed.trees):
         return False
     if reason.startswith('column "') and reason.endswith(" does not exist"):
@@ -198,7 +206,11 @@ def _parsed(sql: str, *, is_expression: bool) -> Parsed:
 
 
 def _with_nulls(tree: Any, *, is_value: bool) -> Any:
-    """Return a copy of a tree with NULL for each string that has a hole, and for each such name that ``is_value``."""
+    """Return a copy of a tree with NULL in place of each string that contains a hole.
+
+    A column's name with a hole becomes NULL too, where only a value is expected. ``is_value`` says whether ``tree``
+    stands at such a place.
+    """
     if isinstance(tree, list):
         return [_with_nulls(each, is_value=is_value) for each in tree]
     if not isinstance(tree, dict):
@@ -212,7 +224,11 @@ def _with_nulls(tree: Any, *, is_value: bool) -> Any:
 
 
 def _certain_refusal(reason: str, parsed: Parsed | None, connection: Any) -> Examination | None:
-    """Return a refusal if the reader's reason holds for all values and tables, or else if another one does."""
+    """Return a refusal that holds for all values and tables, or None if none is found.
+
+    The reader's own ``reason`` is tried first. Then the trees are searched for anything that the reader does not
+    list.
+    """
     if reason.startswith(_ABOUT_SYNTAX) and HOLE not in reason:
         return Examination(Outcome.REFUSED, reason)
     nodes = list(nodes_of(parsed.trees if parsed else []))
@@ -227,7 +243,10 @@ def _certain_refusal(reason: str, parsed: Parsed | None, connection: Any) -> Exa
 
 
 def _unlisted(kind: str, parts: Tree, connection: Any) -> Iterator[Exception]:
-    """Yield the error for a function, a cast, an operator or a catalog, which the reader may not have reached."""
+    """Yield the error if a node is an unlisted function, cast or operator, or one of PostgreSQL's catalogs.
+
+    The reader stops at its first error, so it may not have reached this node.
+    """
     if kind == "FuncCall":
         yield from _unlisted_call(name_of(parts["funcname"]), parts.get("args", []), connection)
     elif kind == "TypeCast":

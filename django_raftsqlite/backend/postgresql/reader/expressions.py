@@ -78,7 +78,10 @@ def read_condition(tree: Tree | None, scope: Scope, context: str) -> Any:
 
 
 def _shallow(node: Any, scope: Scope) -> Any:
-    """Return a node, or its finished SQL if it has grown too deep to be compiled in one piece with what follows."""
+    """Return a node unchanged, or compile it now if it has become too deep.
+
+    The compiled node has no operands, so the levels above it can be compiled without exhausting Python's stack.
+    """
     compiler = scope.reading.compiler
     if compiler is None or not is_deep(node, _LEVELS_AT_ONCE) or isinstance(node, Row | Months):
         return node
@@ -164,7 +167,11 @@ def _plain_operator(symbol: str, parts: Tree, scope: Scope) -> Any:
 
 
 def _right_side(symbol: str, left: Any, tree: Tree, scope: Scope) -> Any:
-    """Return the right operand. SQL for SQLite compares a boolean with 1 or 0, and a duration with microseconds."""
+    """Read the right operand of ``symbol``.
+
+    As in SQL for SQLite, a boolean may be compared with 1 or 0, and a duration with a parameter that counts
+    microseconds.
+    """
     if symbol in comparisons.OPERATORS and kind(left) in {"boolean", "duration"}:
         field = datatypes.field_of_value(left)
         is_number = "ParamRef" in tree or (kind(left) == "boolean" and "ival" in tree.get("A_Const", ()))
@@ -177,7 +184,7 @@ def _right_side(symbol: str, left: Any, tree: Tree, scope: Scope) -> Any:
 
 
 def _operand_beside(left: Any, tree: Tree, scope: Scope, symbol: str) -> Any:
-    """Return a right operand. Added to a moment, a literal without a type is an interval, which may have months."""
+    """Read a right operand. In `timestamp + '1 month'`, the literal without a type is read as an interval."""
     node = read(tree, scope)
     if symbol == "+" and kind(node) == "unknown" and "A_Const" in tree and kind(left) in {"datetime", "timestamp"}:
         text = node.value_now()
@@ -403,7 +410,7 @@ def _call(parts: Tree, scope: Scope) -> Any:
 
 
 def _without_padding(tree: Tree, scope: Scope) -> Any:
-    """Return an argument that becomes a `text`. That drops the spaces at the end of a `char(n)`."""
+    """Read an argument of a function on `text`. A cast to `char(n)` loses its trailing spaces there."""
     type_name = tree.get("TypeCast", {}).get("typeName", {"names": []})
     if name_of(type_name["names"]) != "bpchar" or "arrayBounds" in type_name:
         return read(tree, scope)

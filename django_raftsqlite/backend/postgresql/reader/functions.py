@@ -46,7 +46,7 @@ def _written(text: str, field: Any) -> Builder:
 
 
 def _by_type(of_decimal: Builder, of_float: Builder) -> Signatures:
-    """Return a function that PostgreSQL has for decimals and for floats. It takes an integer for a float."""
+    """Return the signatures of a function that PostgreSQL has for decimals and floats. An integer becomes a float."""
     return {"number": lambda node: of_decimal(node) if kind(node) == "numeric" else of_float(converted(node, FLOAT))}
 
 
@@ -66,7 +66,7 @@ def _truncated(number: Any, places: Any = None) -> Any:
 
 
 def _bucket(value: Any, low: Any, high: Any, count: Any) -> Any:
-    """Return `width_bucket()`. The values beyond the two bounds get a bucket each."""
+    """Return `width_bucket()`. A value before the range gets the bucket 0, and one after it ``count`` + 1."""
     buckets = integer_of(count, "the count of width_bucket()")
     if buckets is None:
         return null(INTEGER)
@@ -107,7 +107,7 @@ _NUMBERS: Final[dict[str, Signatures]] = {
         # A cast to an integer rounds a float half to even, as PostgreSQL's round() does.
         **_by_type(_rounded, lambda node: cast(cast(node, BIGINT), FLOAT)),
         "numeric integer": _rounded,
-        # PostgreSQL lacks this one, and SQL for SQLite is full of it.
+        # PostgreSQL lacks round(float, integer). It is accepted because SQL for SQLite often uses it.
         "float integer": lambda node, places: cast(_rounded(cast(node, datatypes.NUMERIC), places), FLOAT),
     },
     "trunc": {**_by_type(_truncated, _sql("trunc", FLOAT)), "numeric integer": _truncated},
@@ -124,7 +124,7 @@ _NUMBERS: Final[dict[str, Signatures]] = {
 
 
 def _printed(node: Any) -> Any:
-    """Return a value as PostgreSQL prints it. For two types, that differs from the cast to text."""
+    """Return a value as PostgreSQL prints it. That is its cast to text, except for a boolean and an IP address."""
     if kind(node) == "boolean":
         return Written("CASE {0} WHEN 1 THEN 't' WHEN 0 THEN 'f' END", TEXT, node)
     return Written("{0}", TEXT, node) if kind(node) == "inet" else as_text(node)
@@ -150,7 +150,11 @@ def _formatted(template: Any, *nodes: Any) -> Any:
 
 
 def _part_of_bytes(whole: Any, *counts: Any) -> Any:
-    """Return `substr()` of bytes. The same part of a text that is at least as long gives its length."""
+    """Return `substr()` of bytes.
+
+    The length of the result comes from the translated `substr()` of a dummy text, which is at least as long as the
+    bytes. So PostgreSQL's rules for the start and the count apply here too.
+    """
     whole, start = (repeatable(each, "substr() of bytes") for each in (whole, counts[0]))
     length = functions.Substr(Written("hex(zeroblob(length({0})))", TEXT, whole), *counts, output_field=TEXT)
     text = "iif({0} || {2} ISNULL, NULL, ifnull(substr({0}, max({1}, 1), length({2})), x''))"
@@ -217,7 +221,10 @@ _TEXT: Final[dict[str, Signatures]] = {
 
 
 def _with_element(function: str, field: Any = None) -> Signatures:
-    """Return a function of an array and a value of its elements' type. Without a field, it gives such an array."""
+    """Return the signatures of a function that takes an array and an element, such as `array_append()`.
+
+    ``field`` is the type of the result. Without it, the result is an array of the arguments' common type.
+    """
 
     def build(whole: Any, value: Any) -> Any:
         if {kind(whole), kind(value)} <= {"unknown", "other"}:

@@ -1,4 +1,7 @@
-"""The functions of dates, times and intervals. Each builder gets the connection first, whose zone the times have."""
+"""The functions of dates, times and intervals.
+
+The first argument of each builder is the connection, since times are stored in its time zone.
+"""
 
 from __future__ import annotations
 
@@ -29,9 +32,9 @@ _BY_DJANGO: Final = {
     "isoyear": "iso_year",
     "isodow": "iso_week_day",
 }
-"""For the units that Django's Extract has, its names."""
+"""PostgreSQL's units that Django's Extract has too, each with Django's name for it."""
 _BY_DATE_PART: Final = {"second": 6, "millisecond": 3, "microsecond": 0, "doy": 0, "decade": 0, "century": 0}
-"""For the other units, the places of the result."""
+"""The units that the SQL function `date_part()` computes, each with the decimal places of its result."""
 _OF_CLOCK: Final = frozenset(("hour", "minute", "second", "millisecond", "microsecond"))
 _PARTS: Final = {
     "date": {*_BY_DJANGO, *_BY_DATE_PART, "dow"} - _OF_CLOCK,
@@ -60,7 +63,8 @@ def interval(text: str, unit: str = "second") -> Any:
     length = days * DAY + microseconds
     if not -(2**63) <= length < 2**63:
         raise DataError("an interval of more than 290,000 years is not supported, because SQLite has 64 bits for it")
-    # Django's Value is divided into days and hours as a timedelta is, which "30 hours" and "-1 hour" are not.
+    # A Value is split into days and hours as a timedelta is. PostgreSQL does not split "30 hours" or "-1 hour" that
+    # way, so such an interval must not become a Value.
     value = timedelta(microseconds=length)
     rest: Any = models.Value(value) if 0 <= microseconds < DAY else constant(length, DURATION)
     rest.value_now = lambda: value
@@ -118,7 +122,7 @@ def _date_part(connection: Any, name: Any, value: Any) -> Any:
 
 
 def _with_parts(value: Any) -> Any:
-    """Return a value that has parts. One of an unknown type is taken for a moment."""
+    """Return the value from which `extract()` takes a part, or refuse it. An unknown type becomes `timestamptz`."""
     found = kind(value)
     if isinstance(value, Age) or found in {*_PARTS, "datetime", "timestamp"}:
         return value
@@ -186,12 +190,14 @@ def _zone_name(name: str) -> str:
 
 _DIGITS: Final = {"YYYY": "%Y", "MM": "%m", "DD": "%d", "HH24": "%H", "MI": "%M", "SS": "%S"}
 _ONLY_DIGITS: Final = re.compile(rf"(?:({'|'.join(_DIGITS)})(?!\1)|[-/.: ])+")
-"""The formats that consist of those parts and of separators. "DDDD" and "SSSS" mean other parts."""
+"""Matches a format that has only keys of ``_DIGITS`` and separators. "DDDD" and "SSSS" mean other parts."""
 
 
 def _moment_to_char(connection: Any, value: Any, pattern: Any) -> Any:
     text = pattern.value if isinstance(pattern, models.Value) else None
-    if text and _ONLY_DIGITS.fullmatch(text):  # SQLite writes these many times faster. It would round a fraction.
+    # SQLite's strftime() is many times faster for these formats. It would round a fraction of a second, so substr()
+    # cuts that off.
+    if text and _ONLY_DIGITS.fullmatch(text):
         for_sqlite = re.sub("|".join(_DIGITS), lambda found: _DIGITS[found[0]], text)
         return Written("strftime({0}, substr({1}, 1, 19))", TEXT, models.Value(for_sqlite), value)
     zone = None if kind(value) == "timestamp" else connection.timezone_name

@@ -119,7 +119,7 @@ def _exists(symbol: str, left: str, right: str) -> bool:
 
 
 def _beside(symbol: str, node: Any, other: Any, *, is_left: bool) -> Any:
-    """Give an operand without a type the one that PostgreSQL chooses beside the other operand."""
+    """If ``node`` has no type, give it the one that PostgreSQL chooses from the operator and the other operand."""
     if kind(node) not in {"unknown", "other"}:
         return node
     beside = kind(other)

@@ -16,11 +16,14 @@ from .errors import invalid, unsupported
 Tree: TypeAlias = dict[str, Any]
 
 MAX_CHARACTERS: Final = 4_000_000
-"""The longest text that is read. Its tree needs up to 200 times as many bytes."""
+"""The length of the longest text that is read. A parse tree needs up to 200 bytes for each character."""
 MAX_NESTING: Final = 100
 """The most levels of parentheses, brackets and CASE. Each level takes several frames of Python's stack."""
 MAX_CHAIN: Final = 420
-"""The most operators, joins and unions on top of each other. Each is two of the 1,000 levels that `json` reads."""
+"""The most operators, joins and unions that may be nested in a tree, as those of `a + b + c` are.
+
+Each adds two levels to the tree's JSON, and Python's `json` reads 1,000 levels.
+"""
 
 _PLACEHOLDER: Final = re.compile(r"%(?:\((?P<name>[^)]+)\))?(?P<style>.?)", re.DOTALL)
 _STRUCTURE: Final = re.compile(
@@ -32,7 +35,7 @@ _STRUCTURE: Final = re.compile(
 
 
 class Numbered(NamedTuple):
-    """A text with `$1`, `$2` and so on for its placeholders, and for each number the parameter's position or name."""
+    """A text with `$1`, `$2` and so on for its placeholders. ``keys[0]`` is the position or name of `$1`'s value."""
 
     text: str
     keys: tuple[int | str, ...]
@@ -84,7 +87,7 @@ def _check_limits(text: str) -> None:
     if len(text) <= MAX_NESTING:
         return
     levels = [_Level()]
-    # To SQLite's tokens, brackets quote a name.
+    # masked() follows SQLite, where `[a]` is a quoted name. So the brackets become parentheses first.
     for found in _STRUCTURE.finditer(masked(text.replace("[", "(").replace("]", ")"))):
         if found.lastgroup == "opening":
             levels.append(_Level())
@@ -100,7 +103,10 @@ def _check_limits(text: str) -> None:
 
 
 class _Level:
-    """The text between two parentheses. ``height`` is at least the height of the tree of what has been added."""
+    """Estimates the depth of the parse tree for the text within one pair of parentheses, brackets, or CASE and END.
+
+    ``height`` is an upper bound of that depth, for the part of the text that has been added so far.
+    """
 
     def __init__(self) -> None:
         self.height = 0
@@ -140,7 +146,7 @@ def name_of(nodes: list[Tree]) -> str:
 
 
 def nodes_of(tree: Any, skipping: str = "") -> Iterator[tuple[str, Tree]]:
-    """Yield the kind and the parts of each node within a tree, except for the nodes of one kind and those below."""
+    """Yield the kind and the parts of each node in a tree. Skip the nodes of the kind ``skipping``, and all below."""
     rest = [tree]
     while rest:
         each = rest.pop()
@@ -155,9 +161,10 @@ def nodes_of(tree: Any, skipping: str = "") -> Iterator[tuple[str, Tree]]:
 
 
 def outline(tree: Tree | None, value_of: Callable[[int], Any] | None = None) -> list[Any]:
-    """Return a tree as a flat list, which equals that of the same SQL at another place.
+    """Return a tree as a flat list without its positions in the text, so that two copies of some SQL compare equal.
 
-    ``value_of`` gives the value of the parameter at some position, which then stands in the place of its number.
+    Each placeholder has a number of its own, so two copies with parameters differ. To compare their values instead,
+    pass ``value_of``, which returns the value of the parameter at a position.
     """
     found: list[Any] = []
     rest: list[Any] = [tree]

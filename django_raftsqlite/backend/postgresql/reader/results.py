@@ -100,7 +100,7 @@ def converter(field: Any, connection: Any) -> Converter | None:
 
 
 def converted(rows: Iterable[Any], fields: Sequence[Any], connection: Any) -> Iterator[Any]:
-    """Yield rows whose first columns have these types, with psycopg's values."""
+    """Yield the rows with psycopg's Python types. ``fields`` has the types of the first columns; others stay."""
     chosen = [(place, found) for place, field in enumerate(fields) if (found := converter(field, connection))]
 
     def convert(row: Any) -> tuple[Any, ...]:

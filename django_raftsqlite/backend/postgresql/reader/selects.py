@@ -56,7 +56,7 @@ def read_select(tree: Tree, outer: Scope) -> Select:
 
 
 def read_columns(targets: list[Tree], scope: Scope) -> tuple[list[Column], list[Tree | None]]:
-    """Return the columns of a SELECT list or of RETURNING, and the tree of each that is not from a star."""
+    """Return the columns of a SELECT list or of RETURNING, and the tree of each. A column from `*` has None."""
     columns: list[Column] = []
     trees: list[Tree | None] = []
     for target in (each["ResTarget"] for each in targets):
@@ -114,7 +114,11 @@ def _windows(trees: list[Tree]) -> dict[str, Tree]:
 
 
 def _with_set_function(tree: Tree, source: Sql | None, scope: Scope) -> tuple[list[Tree], Sql | None]:
-    """Move a function that gives rows from the SELECT list to FROM. Its call then stands for its column."""
+    """Move a function that gives rows, such as `unnest()`, from the SELECT list to FROM.
+
+    Return the SELECT list and the new FROM. The call is noted in the scope, so that it is later read as the column of
+    the new item.
+    """
     targets = tree.get("targetList", [])
     calls = [
         call
@@ -138,7 +142,7 @@ def _with_set_function(tree: Tree, source: Sql | None, scope: Scope) -> tuple[li
 
 
 def _groups_by(call: Tree, tree: Tree) -> bool:
-    """Return whether a SELECT groups by the column that has a call."""
+    """Return whether GROUP BY names the result column that contains ``call``: by its SQL, position or name."""
     for place, target in enumerate(each["ResTarget"] for each in tree["targetList"]):
         if any(parts is call for _, parts in nodes_of([target["val"]])):
             ways = (
@@ -154,7 +158,7 @@ def _groups_by(call: Tree, tree: Tree) -> bool:
 
 
 def _at_position(tree: Tree, columns: Sequence[Column], scope: Scope, clause: str) -> int | None:
-    """Return the place of the column whose number a term is, or None if the term is no number."""
+    """Return the index of the column that a term such as `ORDER BY 2` names, or None if the term is no integer."""
     if "A_Const" in tree:
         number = constant_value(tree["A_Const"])
     elif "ParamRef" in tree:  # psycopg writes it into the text
@@ -180,7 +184,7 @@ def _by_name(name: str | None, columns: Sequence[Column]) -> int | None:
 
 
 def _group_key(tree: Tree, columns: Sequence[Column], scope: Scope) -> Any:
-    """Return a term of GROUP BY, in which a column of a table wins over one of the result."""
+    """Read a term of GROUP BY. If a table and the result both have a column of that name, the table's is meant."""
     place = _at_position(tree, columns, scope, "GROUP BY")
     name = _bare_name(tree)
     if place is None and _by_name(name, columns) is not None and not scope.own_columns(str(name)):
@@ -198,9 +202,10 @@ def _is_same_column(first: Any, second: Any) -> bool:
 
 
 class _Terms:
-    """The values that ORDER BY and DISTINCT ON name: the columns of the result, and then any others.
+    """The values that ORDER BY and DISTINCT ON name. ``columns`` has the result's columns, and then any others.
 
-    DISTINCT ON must find its terms in ORDER BY, so it compares their parameters ``by_values``.
+    With ``by_values``, two terms are the same if their parameters have equal values. DISTINCT ON needs that, since
+    its terms must be found again in ORDER BY.
     """
 
     def __init__(self, select: Select, trees: list[Tree | None], scope: Scope, *, by_values: bool) -> None:
@@ -211,7 +216,7 @@ class _Terms:
         self.columns = list(select.columns)
 
     def place_of(self, tree: Tree) -> int:
-        """Return the place of a term's value. A column of the result wins over one of a table."""
+        """Return a term's index in ``columns``, and add it if it is new. A name means the result's column first."""
         place = _at_position(tree, self._selected, self._scope, "ORDER BY")
         place = _by_name(_bare_name(tree), self._selected) if place is None else place
         if place is not None:
@@ -269,7 +274,8 @@ def _limited(select: Select, tree: Tree, scope: Scope) -> Select:
     if "limitCount" not in tree and "limitOffset" not in tree:
         return select
     if "A_Const" in tree.get("limitCount", ()) and constant_value(tree["limitCount"]["A_Const"]) == -1:
-        raise OnlyForSqlite  # its way to write an offset without a limit
+        # LIMIT -1 is SQLite's way to write an offset without a limit.
+        raise OnlyForSqlite
     count, offset = (
         _count(tree.get(part), scope, clause, is_literal="lockingClause" in tree)
         for part, clause in (("limitCount", "LIMIT"), ("limitOffset", "OFFSET"))
@@ -279,7 +285,11 @@ def _limited(select: Select, tree: Tree, scope: Scope) -> Select:
 
 
 def _count(tree: Tree | None, scope: Scope, clause: str, *, is_literal: bool) -> Sql | None:
-    """Return the SQL of a number of rows, or None for NULL. The driver needs a literal to lock rows."""
+    """Return the SQL of the number after LIMIT or OFFSET, or None if the clause is missing.
+
+    NULL means no limit, or no offset. With ``is_literal``, a parameter's value is written into the SQL, as the driver
+    needs for FOR UPDATE.
+    """
     if tree is None:
         return None
 
@@ -368,7 +378,7 @@ def _keyword(tree: Tree) -> str:
 
 
 def _part(select: Select, shapes: Sequence[Shape], scope: Scope, *, is_compared: bool) -> Sql:
-    """Return a part of a union. Only in a subquery may it have clauses such as ORDER BY."""
+    """Return the SQL of one part of a union. SQLite needs a subquery around a part with ORDER BY, LIMIT or WITH."""
     if len(select.columns) != len(shapes):
         raise invalid("each UNION, INTERSECT or EXCEPT query must have the same number of columns")
     columns = _in_shapes([each.node for each in select.columns], shapes, scope, is_compared=is_compared)
@@ -408,7 +418,7 @@ def read_ctes(clause: Tree | None, scope: Scope) -> Sql:
             raise unsupported("INSERT, UPDATE or DELETE within WITH")
         if tree["ctename"] in scope.ctes:
             raise invalid(f'WITH query name "{tree["ctename"]}" specified more than once')
-        # A name of our own cannot hide a table, and is no other CTE's.
+        # The CTE gets a generated name, which can hide neither a table nor another CTE.
         cte = Cte((sql_name(scope.reading.new_alias(f"with_{tree['ctename']}")), []), ())
         query = tree["ctequery"]["SelectStmt"]
         tables = (each["relname"] for kind, each in nodes_of([query]) if kind == "RangeVar")
@@ -423,7 +433,11 @@ def read_ctes(clause: Tree | None, scope: Scope) -> Sql:
 
 
 def _means_itself(name: str, clause: Tree, scope: Scope) -> bool:
-    """Return whether a CTE's query means that CTE by its name. Only SQLite allows that without RECURSIVE."""
+    """Return whether the ``name`` of a CTE, used within that CTE's own query, refers to the CTE itself.
+
+    Without RECURSIVE, PostgreSQL takes it for a table or another CTE. If there is none, raise OnlyForSqlite, since
+    only SQLite allows a recursion without that keyword.
+    """
     if clause.get("recursive"):
         return True
     if not any(name in each.ctes for each in scope.outwards()) and scope.reading.catalog.table(name) is None:
@@ -444,7 +458,8 @@ def _recursive(tree: Tree, cte: Cte, scope: Scope) -> Rows:
     if query["op"] != "SETOP_UNION":
         raise invalid(f'recursive query "{name}" does not have the form first-term UNION [ALL] recursive-term')
     if "sortClause" in query or "limitCount" in query:
-        raise OnlyForSqlite  # its way to steer and to end a recursion
+        # Only SQLite allows ORDER BY and LIMIT here, to order and to end the recursion.
+        raise OnlyForSqlite
     if any(each in query for each in _ENDING):
         raise unsupported("WITH, OFFSET or FOR UPDATE in a recursive query")
     first = read_select(query["larg"], scope).for_new_values()

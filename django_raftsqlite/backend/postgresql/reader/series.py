@@ -44,7 +44,7 @@ class _Rehearsal:
 
 
 def _single(prepared: Prepared) -> Prepared:
-    """Refuse what needs two statements, since a batch might run the second although the first has failed."""
+    """Refuse a CREATE TABLE AS that needs two statements: a batch might run the second after the first has failed."""
     if prepared.table_sql:
         raise NotSupportedError("In a batch, CREATE TABLE AS takes only integers, floats and texts. Use a cursor.")
     return prepared

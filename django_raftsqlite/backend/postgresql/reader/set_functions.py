@@ -1,4 +1,8 @@
-"""The functions that give rows. Each returns its item of FROM, and a relation whose last column numbers the rows."""
+"""The functions that give rows, such as `unnest()`.
+
+Each builder returns the SQL of an item of FROM, and a relation with that item's columns. The last column numbers the
+rows, for WITH ORDINALITY. Its node is None if the function does not support that.
+"""
 
 from __future__ import annotations
 
@@ -99,7 +103,7 @@ _WAYS_THROUGH_JSON: Final = {
     "binary": ("iif({0} ISNULL, NULL, hex({0}))", "unhex({0})"),
     "float": ("pg1_text('float', {0})", "pg1_parse('float', {0})"),
 }
-"""For some kinds, the SQL that makes a value of JSON of a stored value, and the SQL that gives that back."""
+"""For some kinds, two templates: one packs a stored value for `json_array()`, and the other unpacks it again."""
 
 
 def _series(reading: Reading, start: Any, stop: Any, step: Any = None) -> Source:

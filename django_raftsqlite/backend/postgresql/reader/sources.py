@@ -65,7 +65,7 @@ def _source(tree: Tree, scope: Scope, before: list[Relation]) -> Source:
 
 
 def _beside(scope: Scope, relations: Sequence[Relation]) -> Scope:
-    """Return a scope with the CTEs of another and its surroundings, but with other relations."""
+    """Return a scope that has the CTEs and the outer scope of ``scope``, but only the given relations."""
     return Scope(scope.reading, scope.outer, list(relations), scope.ctes)
 
 
@@ -82,7 +82,7 @@ def _renamed(relation: Relation, alias: Tree | None) -> Relation:
 
 
 def name_in_text(parts: Tree) -> str:
-    """Return what the text calls the table of a RangeVar."""
+    """Return the name by which the statement refers to a RangeVar's table: its alias, or else its own name."""
     return str(parts.get("alias", {}).get("aliasname", parts["relname"]))
 
 
@@ -148,7 +148,7 @@ def _function(parts: Tree, scope: Scope, before: list[Relation]) -> Source:
     if call is None:
         raise unsupported("an expression in FROM")
     function = name_of(call["funcname"])
-    # SQLite has no LATERAL, and a series is a subquery.
+    # generate_series() becomes a subquery. SQLite has no LATERAL, so that cannot see the earlier items of FROM.
     sql, (*columns, place) = called(call, _beside(scope, () if function == "generate_series" else before))
     name = parts.get("alias", {}).get("aliasname", function)
     if len(columns) == 1 and columns[0].name == function:
@@ -190,7 +190,7 @@ def _joined(left: Source, right: Source, parts: Tree, scope: Scope) -> Source:
 
 
 def _merged(left: Source, right: Source, parts: Tree) -> tuple[Relation, Any]:
-    """Return the columns of a join with USING or NATURAL, in which each shared one occurs once, and its condition."""
+    """Return the columns and the condition of a join with USING or NATURAL. Each shared column occurs only once."""
     sides = [visible_columns(side.relations) for side in (left, right)]
     names = words(parts.get("usingClause", []))
     if parts.get("isNatural"):

@@ -40,9 +40,9 @@ _TABLE_PREFIXES: Final = ("sqlite_", "pragma_", "raftsqlite_", "_raftsqlite_", "
 _COLLATIONS: Final = frozenset(("binary", "nocase", "rtrim"))
 _TYPES: Final = frozenset(("blob", "datetime", "double", "clob", "tinyint"))
 _NAMESAKES: Final = frozenset(("json_each", "json_object", "jsonb", "jsonb_object", "json_tree", "jsonb_tree"))
-"""SQLite's functions beside which PostgreSQL has others of the same name that the reader does not list."""
+"""SQLite's functions that share their name with a function of PostgreSQL which the reader does not list."""
 _JSON_SYNTAX: Final = frozenset(("JsonParseExpr", "JsonArrayConstructor", "JsonObjectConstructor"))
-"""The nodes for which PostgreSQL 17 takes SQLite's `json()`, `json_array()` and `json_object()`."""
+"""The nodes into which PostgreSQL 17's parser turns SQLite's `json()`, `json_array()` and `json_object()`."""
 _WITH_MORE_ARGUMENTS: Final = frozenset(("date", "min", "max", "percentile_cont", "percentile_disc"))
 """The functions that take another number of arguments in SQLite, as in `max(a, b)` and `date(x, '+1 day')`."""
 _WITH_PATHS: Final = frozenset(("->", "->>", "jsonb_set", "jsonb_insert", "json_array_length"))
@@ -94,7 +94,11 @@ def no_function(name: str) -> Exception:
 
 
 def says_so(sql: str) -> bool:
-    """Return whether a statement is SQLite's by its comment, its verb or a catalog. It then needs no parser."""
+    """Return whether a statement can be recognized as SQLite's without the parser.
+
+    That holds if it has the marking comment, begins with a verb such as PRAGMA, or names a catalog such as
+    `sqlite_master`.
+    """
     if first_word(sql) in {"", *_VERBS} or is_marked(sql):
         return True
     return "sqlite_" in sql and not _CATALOGS.isdisjoint(names(sql))
@@ -129,8 +133,10 @@ def _is_sqlites(kind: str, parts: Tree) -> bool:
 
 def _is_sqlites_operator(symbol: str, left: Tree | None, right: Tree) -> bool:
     if left is None:
-        return symbol == "?"  # its placeholder, before a number
-    if symbol in {"%", "&"}:  # which PostgreSQL lacks for its own random(), a float
+        # The parser takes SQLite's placeholder `?1` for the operator `?` before a number.
+        return symbol == "?"
+    # PostgreSQL's random() is a float, which has neither of these operators. SQLite's is an integer.
+    if symbol in {"%", "&"}:
         return _is_random(left)
     return symbol == "==" or (symbol in _WITH_PATHS and _is_path(right))
 

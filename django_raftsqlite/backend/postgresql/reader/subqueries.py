@@ -33,7 +33,8 @@ def quantified(symbol: str, value: Any, select: Select, *, is_all: bool) -> Any:
     rows = Select.of(select.rows(), select.reading)
     member = Row(rows.nodes) if isinstance(value, Row) else only_column(rows)
     test = condition(operators.operate(symbol, value, member), "ANY")
-    # Of the tests' results, true wins over NULL, and NULL over false. ALL is the opposite of ANY of the opposite.
+    # ANY is true if one test is true, else NULL if one is NULL, else false. So NULL ranks as 0.5, and the highest
+    # rank decides. `ALL (test)` is computed as `NOT ANY (NOT test)`.
     result = value_sql(negated(test) if is_all else test, select.reading.compiler)
     ranks = rows.sql([fill("ifnull({0}, 0.5)", result)])
     best = fill("CASE ({0} ORDER BY 1 DESC LIMIT 1) WHEN 1 THEN 1 WHEN 0.5 THEN NULL ELSE 0 END", ranks)

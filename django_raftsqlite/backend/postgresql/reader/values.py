@@ -117,7 +117,10 @@ def _type_of_list(values: list[Any]) -> Any:
 
 
 def as_sqlites(value: Any, connection: Any) -> Any:
-    """Return a parameter of SQLite's SQL in the ORM's spelling, which follows from its class alone."""
+    """Return a parameter in the form that the ORM stores, for example a UUID as its hexadecimal digits.
+
+    The form follows from the value's class alone, so this also serves SQL that the reader does not translate.
+    """
     if not isinstance(value, _SPELLED):
         return value
     if isinstance(value, datetime):
@@ -137,7 +140,10 @@ def shown(value: Any, connection: Any) -> Any:
 
 
 def _compared(value: Decimal) -> Any:
-    """Return the number that SQLite compares with every stored one as PostgreSQL compares a decimal."""
+    """Return the number to bind for a decimal, so that SQLite's comparisons give PostgreSQL's answers.
+
+    Raise DataError if that number is whole but differs from the decimal, since it would wrongly equal a stored one.
+    """
     (number,) = computed(bound, [value])
     if number != value and abs(number) < 2**63 and number == int(number):
         raise DataError(f"The decimal {value} has more digits than SQLite can compare. Round it.")
@@ -240,14 +246,24 @@ _ORDINARY: Final[dict[str, tuple[type, ...]]] = {
     "duration": (timedelta, int),  # the ORM's own SQL has microseconds
     "array": (list,),
 }
-"""For each kind, the classes whose values become that type in Python. So do a text and None."""
+"""For each kind of column, the classes of the *ordinary* values: those that Python can convert without any SQL.
+
+A text and None are ordinary for every kind.
+"""
 
 Speller = Callable[[Any, Any], Any]
-"""A function of a value and a connection that returns what to bind. It raises Unfit unless the value is ordinary."""
+"""A function that takes a value and a connection, and returns the parameter to bind for one type of column.
+
+It raises Unfit for a value that it cannot convert in Python, such as a float for a column of integers.
+"""
 
 
 def speller(field: Any, *, is_assigned: bool) -> Speller:
-    """Return the speller for the values that are compared with a column, or that are stored in it."""
+    """Return a :data:`Speller` for a column of the field's type.
+
+    With ``is_assigned``, the values will be stored in the column, so its limits apply. Otherwise they are only
+    compared with it.
+    """
     kind = kind_of_field(field)
     ordinary = frozenset(_ORDINARY.get(kind, ()))
     if not is_assigned and kind == "integer":
@@ -289,4 +305,5 @@ def literal(value: Any) -> str:
     if not isinstance(value, int | float):
         raise invalid(f"cannot adapt type {type(value).__name__!r}")
     number = repr(value + 0).replace("inf", "9e999")
-    return f"({number})" if number.startswith("-") else number  # it may follow a minus
+    # After a minus, the sign of a negative number would begin a comment: `--1`.
+    return f"({number})" if number.startswith("-") else number

@@ -114,7 +114,8 @@ class _Write:
         if "returningList" not in self.tree:
             return Statement(sql)
         tables = (each["relname"] for kind, each in nodes_of(self.tree["returningList"]) if kind == "RangeVar")
-        if key_of(self.table.name) in map(key_of, tables):  # in SQLite, it would see some of the changes
+        # In SQLite, such a subquery would see some of the statement's own changes.
+        if key_of(self.table.name) in map(key_of, tables):
             raise unsupported("a subquery of the written table in RETURNING")
         columns, _ = read_columns(self.tree["returningList"], self.scope)
         if len(self.scope.relations) > 1:
@@ -124,7 +125,10 @@ class _Write:
         return Statement(fill("{0} RETURNING {1}", sql, joined(", ", values)), columns)
 
     def _refuse_other_tables(self, count: int) -> None:
-        """Refuse a RETURNING of so many columns unless the written table alone gives them, as SQLite demands."""
+        """Refuse a RETURNING that uses another table than the written one, which SQLite does not allow.
+
+        The list is read again with only the written table in scope. It must still give ``count`` columns.
+        """
         alone = Scope(self.scope.reading, self.scope.outer, [self.target], self.scope.ctes)
         with suppress(ProgrammingError):
             if len(read_columns(self.tree["returningList"], alone)[0]) == count:
@@ -156,7 +160,7 @@ def read_insert(tree: Tree, outer: Scope) -> Statement:
 
 
 def _fields_for(count: int, listed: list[Any], write: _Write) -> list[Any]:
-    """Return the fields for so many values. Without a list of columns, those are the table's first."""
+    """Return the fields for ``count`` values: the ``listed`` columns, or without a list the table's first columns."""
     fields = listed or write.table.fields[:count]
     if len(fields) != count:
         more, fewer = ("expressions", "target columns") if count > len(fields) else ("target columns", "expressions")
