@@ -20,7 +20,7 @@ from . import decimals, json, times
 from .types import has_own_column
 
 _FROM_TEXT: Final = {
-    # The column would make a float of a longer integer.
+    # SQLite would store the text of an integer beyond 64 bits as a float. pg1_integer() raises an error instead.
     "integer": "iif(abs({0} + 0.0) > 9e18 AND substr({0}, 2) NOT GLOB '*[^0-9]*', pg1_integer({0}, 64), {0})",
     # Lookups would not find a UUID with hyphens.
     "uuid": "iif({0} GLOB '????????-????-????-????-????????????', lower(replace({0}, '-', '')), {0})",
@@ -100,7 +100,7 @@ def converted(node: Any, compiler: Any, column: Any) -> Sql:
 
 
 def _as_scalar(node: Any, compiler: Any, target: Type) -> Sql:
-    """Convert only the values for which the field would read another one."""
+    """Return a node's SQL for a column of the type ``target``, converted only if the field would misread it."""
     kind = type_of(node).kind
     is_text = kind in {"text", "unknown"}
     if is_text and target.kind in _FROM_TEXT:

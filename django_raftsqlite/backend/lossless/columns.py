@@ -1,4 +1,7 @@
-"""Converts the values of a field that a migration alters. The new field would misread Django's copy."""
+"""Converts a column's values when a migration alters its field.
+
+Django copies the values unchanged, and the new field could misread them.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ _SOURCES: Final = {
     "duration": ("float", "numeric"),
     "uuid": ("text",),
 }
-"""For each kind of field, the kinds whose values have another form. Any other value is copied as it is."""
+"""For each kind of new field, the old kinds whose values may need a conversion. All others are copied unchanged."""
 
 
 class Conversions(columns.Conversions):

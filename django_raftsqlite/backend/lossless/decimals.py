@@ -1,4 +1,7 @@
-"""The exact forms that differ in the SQLite setup. They give NULL where SQLite has no result, and never raise."""
+"""The SQL for exact decimals, where the SQLite setup differs from the PostgreSQL setup.
+
+Where SQLite's own operation has no result, as for a division by zero, this SQL gives NULL instead of an error.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +61,10 @@ def _cast(node: Any, compiler: Any) -> Sql:
 
 
 def _as_decimal(node: Any, compiler: Any) -> Sql:
-    """Convert as SQLite does, which takes the first digits of a text. But keep all digits of a plain number."""
+    """Return a node as an exact decimal.
+
+    As in SQLite's cast, a text such as '12abc' gives 12. But a text that is a plain number keeps all its digits.
+    """
     kind = type_of(node).kind
     if kind == "numeric":
         return decimals.exact(node, compiler)
@@ -77,7 +83,10 @@ def as_text(node: Any, compiler: Any) -> Sql:
 
 
 def stored_as_text(node: Any, compiler: Any) -> Sql:
-    """Return a stored decimal with the digits that are read. Newer versions of SQLite show a float's error."""
+    """Return the text of a stored decimal, with the digits that Django reads from it.
+
+    A plain cast will not do, since newer versions of SQLite also print the digits of a float's rounding error.
+    """
     digits = "iif(CAST(SHORT AS REAL) = {0}, SHORT, pg1_text('float', {0}))" if wide_columns(node) else "SHORT"
     real = f"iif({{0}} = CAST({{0}} AS INTEGER), CAST({{0}} AS INTEGER), {digits})"
     template = f"iif(typeof({{0}}) = 'real', {real}, {{0}})".replace("SHORT", "printf('%%!.15g', {0})")
@@ -93,5 +102,5 @@ def text_writer(node: Any) -> Writer | None:
 
 
 def as_integer(node: Any, compiler: Any) -> Sql:
-    """Drop the fraction of a decimal. SQLite does so for a text without making a float of it."""
+    """Drop the fraction of a decimal. SQLite casts the exact text to an integer directly, and so loses no digit."""
     return fill("CAST({0} AS INTEGER)", quick_decimals.exact(node, compiler))

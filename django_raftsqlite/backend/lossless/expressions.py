@@ -111,7 +111,7 @@ def _comparison(node: Any, compiler: Any) -> Sql | None:
 
 
 def _pattern(node: Any, compiler: Any) -> Sql | None:
-    """Search the text of a decimal, as the admin does."""
+    """Let a lookup such as `icontains` search the right text of a decimal. The admin's search uses such lookups."""
     return by_django(replaced(node, lhs=_in_text(node.lhs)), compiler) if text_writer(node.lhs) else None
 
 
@@ -140,7 +140,7 @@ _TABLE: Final[tuple[tuple[tuple[type, ...], Translation], ...]] = (
     (COMPARISONS, _comparison),
     ((models.OrderBy,), schemas.order),
 )
-"""The classes of nodes, with their translations. A node gets the SQL of the first one that returns any."""
+"""The classes of nodes, with their translations. Those are tried in this order, until one returns SQL."""
 
 
 @lru_cache(maxsize=4096)

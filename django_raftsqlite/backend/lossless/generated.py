@@ -48,7 +48,7 @@ def _resolved(field: Any) -> tuple[Query, Any]:
 
 
 def computed_again(column: Col, compiler: Any) -> Sql:
-    """Return the value that a lossy column stands for."""
+    """Return SQL that computes a generated column's expression again, in place of its lossy stored value."""
     field: Any = column.target
     query, expression = _resolved(field)
     sql = converted(expression.relabeled_clone({query.base_table: column.alias}), compiler, field.output_field)

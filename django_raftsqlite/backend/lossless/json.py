@@ -45,7 +45,11 @@ def for_result(key: Any, compiler: Any) -> Sql:
 
 
 def _further_test(value: Any) -> str | None:
-    """Return the template that tells a constant from the other values which Django's SQL takes for it."""
+    """Return the template of a test that must be added to Django's `exact`, or None if Django's SQL is enough.
+
+    For example, Django's SQL finds both JSON's `true` and the text "true" for either constant. In the template, `{0}`
+    is the document and `{1}` the path.
+    """
     if value is None or isinstance(value, bool):
         return f"json_type({{0}}, {{1}}) = '{_WORDS[value]}'"
     if isinstance(value, str) and (value in _WORDS.values() or value.startswith(("[", "{"))):

@@ -23,11 +23,19 @@ _FROM_TEXT: Final = (
     f"FUNCTION(substr({{0}}, 1, instr({{0}}, '.') - 1) || {_ZONE}) "
     f"|| replace('.' || substr({_DIGITS} || '00000', 1, 6), '.000000', ''), FUNCTION({{0}}))"
 )
-"""The template that lets a function of SQLite read a text without its fraction, and then adds six digits of that."""
+"""The template that converts a text to a time or a datetime, and keeps its microseconds.
+
+FUNCTION stands for SQLite's `time` or `datetime`. It gets the text without the fraction of a second. The fraction is
+then appended with six digits, unless it is zero.
+"""
 
 
 def arithmetic(node: Any, compiler: Any) -> Sql | None:
-    """Django's SQL adds only whole days to a date, and gives NULL for a time, or a year for a date and a number."""
+    """Return the SQL of arithmetic on dates, times or durations, or None if Django's is right.
+
+    Django's SQL adds only whole days to a date. It gives NULL for a time plus a duration, and computes with the year
+    for a date plus a number.
+    """
     kinds = [type_of(each).kind for each in (node.lhs, node.rhs)]
     if not {*kinds} & KINDS or {*kinds} & {"text", "unknown", "other"}:
         return None
@@ -45,7 +53,7 @@ def arithmetic(node: Any, compiler: Any) -> Sql | None:
 
 
 def _duration_and_number(node: Any, compiler: Any) -> Sql | None:
-    """Keep the fraction, since sites divide a duration by 3600e6 to get its hours."""
+    """Multiply or divide a duration and a number. Keep the fraction, since sites divide by 3600e6 to get hours."""
     if node.connector not in {"*", "/"}:
         return None
     template = "({0} * {1})" if node.connector == "*" else "(CAST({0} AS REAL) / {1})"
@@ -59,7 +67,7 @@ def _in_whole_microseconds(node: Any) -> Any:
 
 
 def as_microseconds(node: Any, compiler: Any) -> Sql:
-    """Return a duration or a number as a whole count."""
+    """Return a duration or a number as a whole number of microseconds."""
     kind = type_of(node).kind
     if kind == "integer" or (kind == "duration" and type(node) in {Col, models.Value}):
         return ordinary(node, compiler)

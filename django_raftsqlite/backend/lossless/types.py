@@ -1,4 +1,8 @@
-"""The types of expressions in the SQLite setup. Only what is made from a decimal is a decimal."""
+"""The types of expressions in the SQLite setup.
+
+An expression is a decimal only if it declares one or is made from one. In the PostgreSQL setup, the literal 1.5 and
+the average of integers are decimals too.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +39,7 @@ def computes_decimal(node: Any) -> bool:
 
 
 def retyped(node: Any, found: Type) -> Type:
-    """Return a node's type, given the one that it has in the PostgreSQL setup."""
+    """Return a node's type in the SQLite setup. ``found`` is its type in the PostgreSQL setup."""
     if (found.kind == "numeric" and has_own_column(types.declared_field(node))) or reads_time_as_number(node):
         return OTHER
     if (found == types.UNKNOWN and _is_word(node)) or (found.kind == "numeric" and _chooses_text(node)):
@@ -52,7 +56,7 @@ def retyped(node: Any, found: Type) -> Type:
 
 
 def _is_word(node: Any) -> bool:
-    """Return whether a node is a constant text and no number. PostgreSQL would give it the type beside it."""
+    """Return whether a node is a constant text that is no number. It stays a text, whatever stands beside it."""
     return isinstance(value := getattr(node, "value", None), str) and not _PLAIN_NUMBER.fullmatch(value)
 
 
@@ -78,7 +82,10 @@ def reads_time_as_number(node: Any) -> bool:
 
 
 def _of_count(node: Any, found: Type) -> Type:
-    """A duration is a number of microseconds, so a node may declare either one to be the other."""
+    """Return the type of a number or a duration.
+
+    SQLite stores a duration as a number of microseconds. So a number may be declared a duration, and the reverse.
+    """
     declared = types.type_of_field(types.declared_field(node))
     if found != DURATION:
         return DURATION if declared == DURATION else _of_number(node, found)
@@ -115,7 +122,7 @@ def _of_number(node: Any, found: Type) -> Type:
 
 
 def _of_decimal(node: Any, found: Type, operands: list[Any]) -> Type | None:
-    """Return the type of a decimal of PostgreSQL, or None if SQLite's float stays in its place."""
+    """Return the type of a node that is a decimal on PostgreSQL, or None if the SQLite setup leaves it inexact."""
     if isinstance(node, functions.Cast):  # SQLite's cast ignores the field's sizes
         source = type_of(operands[0]) if operands else OTHER
         return source if source.kind == "numeric" else NUMERIC
@@ -125,7 +132,10 @@ def _of_decimal(node: Any, found: Type, operands: list[Any]) -> Type | None:
 
 
 def _can_be_exact(node: Any, operands: list[Any]) -> bool:
-    """Return whether a node's result has a last digit, unlike a root. SQLite also computes with a text or a float."""
+    """Return whether a node can be computed as an exact decimal.
+
+    A root or a logarithm cannot. Nor can an operation on a text or a float, which is left to SQLite.
+    """
     kinds = [type_of(each).kind for each in operands]
     if isinstance(node, functions.Power) or getattr(node, "connector", None) == "^":
         return kinds[0] in {"integer", "numeric"} and type_of(operands[-1]).places == 0

@@ -11,7 +11,10 @@ from ....core.sqlite.text import masked
 
 
 class Call(NamedTuple):
-    """A call's lower-case name, and the places of the call and its arguments. Mere parentheses have no name."""
+    """A call in some SQL: its lower-case name, the slice of the whole call, and the slice of each argument.
+
+    Parentheses without a function, as in `(a, b)`, count as a call with an empty name.
+    """
 
     name: str
     place: slice
@@ -33,7 +36,10 @@ def calls_in(sql: str) -> Iterator[Call]:
 
 
 def outer_call(sql: str) -> tuple[str, list[str]]:
-    """Return the name and arguments of the call that is the whole of some SQL. Other SQL has neither."""
+    """If some SQL is one call or one row value, return its name and its arguments. Otherwise return ``("", [])``.
+
+    For example, `(max(a,b))` gives ``("max", ["a", "b"])``, and `(a,b)` gives ``("", ["a", "b"])``.
+    """
     code = masked(sql)
     for name, place, arguments in list(calls_in(sql))[-1:]:
         if code[place] == code.strip():

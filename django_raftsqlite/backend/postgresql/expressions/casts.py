@@ -21,9 +21,11 @@ from .units import PLACES_IN, UNUSUAL_TEXT
 
 
 def is_difference(node: Any) -> bool:
-    """Return whether a duration is the difference of two times. Raise NotSupportedError if it is computed otherwise.
+    """Return true if a duration is the difference of two times, and false if it is a column or a constant.
 
-    PostgreSQL keeps the days of a duration apart from its hours, and a sum may have 30 hours. SQLite has one number.
+    Raise NotSupportedError for any other duration, such as a sum. PostgreSQL keeps a duration's days apart from its
+    hours, so a sum may have 0 days and 30 hours. SQLite has only one number, from which that split cannot be
+    recovered.
     """
     while unwrap := types.rule_for(types.WRAPPED, node):
         node = unwrap(node)
@@ -90,7 +92,11 @@ def _quick_integer(node: Any, compiler: Any, sql: Sql, bits: int) -> Sql | None:
 
 
 def float_as_integer(node: Any, sql: Sql, bits: int) -> Sql | None:
-    """Round a float half to even, as an addition does whose result has no bits left for a fraction."""
+    """Return SQL that rounds a float half to even, or None if one call of Python is better.
+
+    The SQL adds 3 * 2**51 and subtracts it again. A float of that size has no bits left for a fraction, so the
+    addition rounds. A value that is too large for this trick, or for ``bits``, goes to Python.
+    """
     large = f"{3 * 2**51}.0"
     limit = 2 ** min(bits - 1, 51) - 1
     even = f"CAST({{0}} + {large} - {large} AS INTEGER)"
@@ -98,7 +104,11 @@ def float_as_integer(node: Any, sql: Sql, bits: int) -> Sql | None:
 
 
 def within(bits: int) -> str:
-    """Return the SQL that tests a range. For 64 bits, the range excludes the floats to which SQLite overflows."""
+    """Return the `BETWEEN ...` that tests whether a value fits an integer of so many ``bits``.
+
+    For 64 bits, the range leaves out -2**63. SQLite gives a float when an integer overflows, and that float may equal
+    -2**63.
+    """
     greatest = 2 ** (bits - 1) - 1
     least = -greatest if bits == 64 else -greatest - 1
     return f"BETWEEN {least} AND {greatest}"
@@ -123,7 +133,7 @@ def _parsed(node: Any, compiler: Any, target: Type) -> Sql | None:
 
 
 def _quick_number(node: Any, _compiler: Any, sql: Sql, target: Type) -> Sql | None:
-    """Let SQLite read the texts that are numbers in their plain spelling."""
+    """Return SQL in which SQLite converts a plainly spelled number, such as '12'. Only other texts call Python."""
     if target.kind == "integer":
         fast = "CAST({0} AS INTEGER)"
         rare = f"{fast} || '' <> {{0}} OR {fast} NOT {within(target.bits)}"
@@ -199,7 +209,10 @@ def _cast(node: Any, compiler: Any) -> Sql | None:
 
 
 def without_midnight(node: Any, compiler: Any) -> Sql:
-    """Spell a datetime so that it compares with dates. The column of dates stays as it is, and keeps its index."""
+    """Return a datetime's text without a final ' 00:00:00', so that it compares correctly with a date's text.
+
+    The date's side of the comparison then needs no conversion, and can use its index.
+    """
     return fill("replace({0}, ' 00:00:00', '')", ordinary(node, compiler))
 
 
@@ -209,7 +222,10 @@ def as_address(node: Any, compiler: Any) -> Sql:
 
 
 def refuse_time_beside_duration(found: list[Type]) -> None:
-    """Raise NotSupportedError where PostgreSQL would take a time for a duration. Here only one is a number."""
+    """Raise NotSupportedError if the types include both a time of day and a duration.
+
+    PostgreSQL would convert the time to a duration. SQLite stores the time as a text, and the duration as a number.
+    """
     if {each.kind for each in found} >= {"time", "duration"}:
         raise refusal("a time beside a duration", "Cast the time to a DurationField.")
 

@@ -41,7 +41,10 @@ def collected(inner: str, field: Any) -> str:
 
 
 def _parts(node: Any, name: str, compiler: Any) -> tuple[str, Sql, str, Sql]:
-    """Return SQLite's function, its arguments, the template of the conversion, and that template's second part."""
+    """Return SQLite's aggregate function, its arguments, a template, and the SQL for the template's `{1}`.
+
+    The template converts the aggregate's result, which is its `{0}`.
+    """
     source = node.source_expressions[0]
     field = field_of(source)
     if name in {"MIN", "MAX"}:
@@ -73,7 +76,7 @@ def _filter(node: Any, compiler: Any) -> Sql:
 
 @translates(Aggregate)
 def _any_value(node: Any, compiler: Any) -> Sql | None:
-    """Choose a value that is not NULL. Django's function for SQLite takes the first row's."""
+    """Write ANY_VALUE as MIN, which skips NULL. Django's function for SQLite takes the first row's value."""
     return by_django(replaced(node, function="MIN"), compiler) if node.function == "ANY_VALUE" else None
 
 

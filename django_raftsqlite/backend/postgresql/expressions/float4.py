@@ -1,4 +1,7 @@
-"""The type `real`, which ranks and similarities have. In SQLite, such a value is the float that is exactly equal."""
+"""The type `real`, a float of 32 bits, which ranks and similarities have.
+
+SQLite has only floats of 64 bits. It holds a `real` as the one with exactly the same value.
+"""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ from .types import MOMENTS, NUMBERS, TIMESTAMP, formula_of, selected, type_of, t
 SPACED = "replace(replace(json_pretty({0}, ''), ',' || char(10), ', '), char(10), '')"
 """The template that adds the spaces of PostgreSQL's text to a canonical text."""
 _MOST_TESTS = 16
-"""The number of conditions in plain SQL that one lookup may have."""
+"""The most keys or values of one lookup that are tested in plain SQL. With more, the lookup needs Python."""
 
 
 def parameter(value: Any) -> Sql:
@@ -96,7 +96,10 @@ def _steps(node: Any) -> tuple[Any, list[Any]]:
 
 
 def _paths(steps: list[Any]) -> list[Sql] | None:
-    """Return SQLite's paths for the steps. In a longer path, a number means a position or a key."""
+    """Return each of SQLite's paths that the steps may mean, or None if Python must follow them.
+
+    Among several steps, a number may be a position or a key. So `a`, `0` gives both `$."a"[0]` and `$."a"."0"`.
+    """
     choices = []
     for step in steps:
         position = step if isinstance(step, int) else jsonb.index_of(step)
@@ -172,7 +175,7 @@ def _has_keys(node: Any, compiler: Any) -> Sql:
 
 
 def _leaves(value: Any, path: str = "$") -> Iterator[tuple[str, Any]]:
-    """Yield the paths and values of all parts that are not objects with keys."""
+    """Yield the path and the value of each leaf of a document. An array and an empty object count as leaves."""
     if isinstance(value, dict) and value:
         for name, each in value.items():
             yield from _leaves(each, path + _key(name))

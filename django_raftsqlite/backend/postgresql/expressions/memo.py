@@ -1,6 +1,7 @@
-"""A memo of facts about nodes, without which each level of an expression would walk all levels below it again.
+"""A memo of facts about nodes, such as their types.
 
-Django copies and changes nodes between queries, so the memo lasts only while one expression is compiled.
+Without the memo, each level of an expression would walk all levels below it again. Django copies and changes nodes
+between queries, so the memo lasts only while one expression is compiled.
 """
 
 from __future__ import annotations
@@ -25,14 +26,18 @@ def with_memo(function: Callable[..., _T], *arguments: Any) -> _T:
 
 
 def memoized(function: Callable[..., _T]) -> Callable[..., _T]:
-    """Call the decorated function once for each node. Whoever changes a node afterwards must change a copy."""
+    """Remember the decorated function's result for each node, while the memo lasts.
+
+    The key is the node's identity. So code that changes a node after such a call must change a copy.
+    """
 
     @wraps(function)
     def recall(node: Any, *others: Any) -> _T:
         if (known := memo.get()) is None:
             return with_memo(function, node, *others)
         if (key := (function, id(node), *map(id, others))) not in known:
-            known[key] = function(node, *others), node, others  # they are kept, so that no id is used again
+            # The entry keeps the arguments alive, so that no other object can get their ids.
+            known[key] = function(node, *others), node, others
         found: _T = known[key][0]
         return found
 

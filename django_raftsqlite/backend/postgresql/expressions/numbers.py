@@ -64,7 +64,12 @@ def _on_floats(nodes: list[Any], symbol: str, first: Sql, second: Sql) -> Sql:
 
 
 class _Arithmetic(NamedTuple):
-    """Nested operators: as SQLite computes them, as Python does, and the condition under which the two may differ."""
+    """The SQL of an expression with nested operators.
+
+    - ``fast`` uses SQLite's own operators.
+    - ``slow`` calls the Python functions, which raise PostgreSQL's errors.
+    - ``suspicious`` is true for the rows in which the two may differ. It is None if there is no operator.
+    """
 
     fast: Sql
     slow: Sql

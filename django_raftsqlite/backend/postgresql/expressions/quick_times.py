@@ -32,7 +32,7 @@ PARTS: Final = {
 }
 _LENGTHS: Final = {"year": 4, "month": 7, "day": 10, "date": 10, "hour": 13, "minute": 16, "second": 19}
 _BEGINNING: Final = "0001-01-01 00:00:00"
-"""A truncated time keeps so many characters of its text, and takes the others from this one."""
+"""A truncated time keeps the first ``_LENGTHS[unit]`` characters of its text, and takes the rest from this text."""
 _FIRST_DAYS: Final = {
     "week": "date({0}, '-6 days', 'weekday 1')",
     "quarter": "substr({0}, 1, 5) || substr('01-0104-0107-0110-01', (substr({0}, 6, 2) - 1) / 3 * 5 + 1, 5)",
@@ -42,7 +42,11 @@ _SECONDS_BEFORE_1970: Final = 62_135_596_800
 
 
 def _local(stored: str, local: str, unit: str) -> str:
-    """Return the template of a text that agrees with the local time of `{0}`, down to a unit."""
+    """Return the template that converts the time `{0}` from the ``stored`` zone to the ``local`` one.
+
+    The result is right only down to ``unit``. For example, the unit "day" skips the conversion at those hours of the
+    day at which it cannot change the date.
+    """
     if stored == local:
         return "{0}"
     table = zones.table(stored, local)
@@ -82,7 +86,11 @@ def _zones(node: Any, compiler: Any) -> tuple[str, str] | None:
 
 
 def part(node: Any, compiler: Any) -> Sql | None:
-    """Return an Extract or a Trunc. A comment names it, since nobody would recognize it in a log of queries."""
+    """Return quick SQL for an Extract or a Trunc, or None if there is none.
+
+    The SQL begins with a comment such as `/* extract year */`, since it would be hard to recognize in a log of
+    queries.
+    """
     unit = str(node.lookup_name if isinstance(node, functions.Extract) else node.kind).lower()
     kind = type_of(node.lhs).kind
     if (names := _zones(node, compiler)) is None or kind == ("date" if unit in _OF_CLOCK else "time"):
@@ -119,7 +127,10 @@ def epoch(node: Any, compiler: Any) -> Sql | None:
 
 
 def duration_part(node: Any, compiler: Any, *, signed: bool) -> Sql | None:
-    """Return a part of a duration. Unless it is ``signed``, the hours of a negative duration are positive."""
+    """Return the days, hours, minutes or seconds of a duration.
+
+    If ``signed``, minus one hour has 0 days and -1 hour. Otherwise it has -1 day and 23 hours, like a timedelta.
+    """
     rest = f"{{0}} %% {DAY}" if signed else f"({{0}} %% {DAY} + {DAY}) %% {DAY}"
     template = {
         "day": f"({{0}} - {rest}) / {DAY}",
@@ -131,7 +142,7 @@ def duration_part(node: Any, compiler: Any, *, signed: bool) -> Sql | None:
 
 
 def _shifted(duration: str, *, whole: bool) -> str:
-    """Return the template that adds a duration to `{0}`. ``whole`` promises that it has only whole seconds."""
+    """Return the template that adds a duration in microseconds to `{0}`. ``whole`` promises whole seconds."""
     quick = f"datetime({{0}}, ({duration} / {SECOND}) || ' seconds') || substr({{0}}, 20)"
     if not whole:
         moment = f"({_microseconds('{0}', 'datetime')} + {duration} + {_SECONDS_BEFORE_1970 * SECOND})"
@@ -147,7 +158,7 @@ def _fraction_text(microseconds: str) -> str:
 
 
 def whole_seconds(node: Any) -> int | None:
-    """Return the seconds of a constant duration, or None if the node is none, or has a fraction."""
+    """Return the seconds of a constant duration. Return None for a fraction of a second, or for any other node."""
     value = getattr(node, "value", None)
     return int(value.total_seconds()) if isinstance(value, timedelta) and not value.microseconds else None
 

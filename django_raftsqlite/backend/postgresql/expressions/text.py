@@ -37,13 +37,14 @@ PATTERN_OPERATORS: Final = {
 }
 
 _MAX_GLOB: Final = 2_500
-"""The longest constant that becomes a GLOB pattern. A pattern has at most 50,000 bytes."""
+"""The most characters of a constant that becomes a GLOB pattern. SQLite limits a pattern to 50,000 bytes."""
 
 
 class Operators(dict[str, str]):
-    """A connection's ``operators``. They list no regular expression, so that Django asks ``regex_lookup()``.
+    """A connection's ``operators``. They list no regular expression, so that Django calls ``regex_lookup()``.
 
-    django-watson reads "iregex" without looking first. It gets SQLite's operator, which suits its escaped words.
+    django-watson reads ``operators["iregex"]`` without testing for the key. It gets SQLite's operator, which suits
+    the escaped words that it searches for.
     """
 
     def __init__(self, sqlites: Mapping[str, str]) -> None:
@@ -112,7 +113,10 @@ _FUNCTIONS: Final[dict[type, str]] = {
     )
 }
 _PLACES_OF_INTEGERS: Final[dict[type, int]] = {functions.Chr: 0, functions.Left: 1, functions.LPad: 1}
-"""The argument in which PostgreSQL reads a string literal as an integer. Right and RPad derive from these."""
+"""For each function, the index of the argument in which PostgreSQL reads a string literal as an integer.
+
+Right and RPad are subclasses of Left and LPad, so they need no entries.
+"""
 
 
 @translates(*_FUNCTIONS)

@@ -61,7 +61,10 @@ def _plain_arithmetic(nodes: list[Any], symbol: str, compiler: Any) -> Sql | Non
 
 @translates(CombinedExpression)
 def refuse_other_arithmetic(node: Any, compiler: Any) -> None:
-    """Refuse what remains, since SQLite would compute with the first digits of a time or an IP address."""
+    """Refuse arithmetic on a time or an IP address that no earlier translation has taken.
+
+    SQLite would compute with the first digits of the value's text, such as the year of a date.
+    """
     kinds = [type_of(each).kind for each in (node.lhs, node.rhs) if getattr(each, "value", 0) is not None]
     is_plain = type(node) is CombinedExpression and node.connector != "||" and len(kinds) > 1 and "text" not in kinds
     # Django and PostgreSQL reject a column of text. The type of a project's own SQL may only be a guess.
@@ -71,7 +74,11 @@ def refuse_other_arithmetic(node: Any, compiler: Any) -> None:
 
 
 def _shifted(nodes: list[Any], moment: Sql, symbol: str, duration: Sql) -> Sql:
-    """Add or subtract a duration. SQLite does so for whole seconds, except near the years that Python cannot hold."""
+    """Add a duration to a moment or a time of day, or subtract it.
+
+    SQLite's own function shifts a moment by a constant number of whole seconds. All else calls Python, as does a
+    moment whose result might leave the years 1 to 9999, which Python can hold.
+    """
     if type_of(nodes[0]).kind == "time":
         return fill(f"pg1_shift_time({{0}}, {symbol}({{1}}))", moment, duration)
     slow = fill(f"pg1_shift({{0}}, {symbol}({{1}}))", moment, duration)
@@ -85,7 +92,7 @@ def _shifted(nodes: list[Any], moment: Sql, symbol: str, duration: Sql) -> Sql:
 
 @translates(models.Avg, models.Window)
 def _mean_duration(node: Any, compiler: Any) -> Sql | None:
-    """Round to whole microseconds. In a window, the rounding must surround the OVER clause."""
+    """Round an average of durations to whole microseconds. In a window, the rounding must go around OVER."""
     mean = getattr(node, "source_expression", node)
     if not isinstance(mean, models.Avg) or type_of(mean) != DURATION:
         return None
@@ -159,7 +166,7 @@ def _microseconds(node: Any, compiler: Any) -> Sql:
 
 
 def _epoch_in_units(node: Any, compiler: Any) -> units.Units | None:
-    """Return the seconds of a duration. Those of today's dates have too many digits."""
+    """Return the epoch of a duration in microseconds, or None for a date, whose epoch has too many digits."""
     if type_of(node.lhs) != DURATION or not may_repeat(node):
         return None
     return units.Units(_microseconds(node, compiler), 6, 2**63).limited()

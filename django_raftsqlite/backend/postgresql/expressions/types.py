@@ -66,7 +66,10 @@ SIMPLE_FIELDS: Final[dict[type, Type]] = {
     **{getattr(models, name): found for name, found in _KINDS.items() if found.kind not in {"numeric", "json"}},
     **dict.fromkeys((models.EmailField, models.URLField), TEXT),
 }
-"""Django's own classes of scalar fields whose type depends on no argument. Most values pass only this table."""
+"""The types of those scalar field classes of Django whose type depends on no argument.
+
+For most fields, one lookup in this table is all that :func:`type_of_field` needs.
+"""
 
 
 def column_field(field: Any) -> Any:
@@ -150,18 +153,25 @@ class Formula:
 
 
 def formula_of(node: Any) -> Any:
-    """Return a site's own SQL in Django's expressions. Return None if it is SQLite's, and for any other node."""
+    """Return the *formula* of a site's own SQL: the same value, built from Django's expressions.
+
+    Return None if that SQL is meant for SQLite, or if the node is not a site's own.
+    """
     return dialect.get().formula_of(node) if is_sites(node) else None
 
 
 def has_known_formula(node: Any) -> bool:
-    """Return whether a node has a formula whose type is known, unlike that of a project's function."""
+    """Return whether a node has a formula of a known type. A call of a project's function has an unknown type."""
     formula = formula_of(node)
     return formula is not None and (type_of(formula) not in {OTHER, UNKNOWN} or _is_array(formula))
 
 
 def rule_for(rules: dict[type, Any], node: Any) -> Any:
-    """Return the entry of a table for a node's class, or None. A node that writes its own SQL has no entry."""
+    """Return the entry of ``rules`` for a node's class or its nearest base, or None.
+
+    A node with a formula gets the entry for :class:`Formula`. A node that was given its own SQL, as in ``Sum("price",
+    function="TOTAL")``, gets no other entry.
+    """
     if formula_of(node) is not None:
         return rules.get(Formula)
     if is_customized(node):
@@ -259,7 +269,7 @@ WRAPPED: Final[dict[type, Callable[[Any], Any]]] = {
     Ref: lambda node: node.source,
     Formula: formula_of,
 }
-"""For each node that stands for another one, the function that returns the other one."""
+"""For each class of node that only wraps another expression, the function that returns the wrapped expression."""
 
 
 def without_wrappers(node: Any) -> Any:
@@ -293,7 +303,7 @@ def _wrapped(node: Any) -> Type | None:
 
 
 def _is_guessed(node: Any) -> bool:
-    """Return whether a node's type is only that of its operands, although its SQL may give any other."""
+    """Return whether Django has only guessed a node's type from its operands. A site's own Func may give any type."""
     if isinstance(node, Query):
         return any(map(_is_guessed, selected(node)))
     return isinstance(node, models.Func) and is_sites(node) and is_inferred(node) and not has_known_formula(node)
@@ -338,7 +348,11 @@ def _is_empty(node: Any) -> bool:
 
 
 def _origins(node: Any) -> list[Any]:
-    """Return the values that an array collects, and the columns, constants and casts whose elements it takes."""
+    """Return the expressions from which an array's elements originate.
+
+    These are the single values that it collects, as with ArrayAgg, and the array columns, constants and casts whose
+    elements it passes on.
+    """
     sources = _sources_of_elements(node) if _is_array(node) else []
     return [origin for source in sources for origin in _origins(source)] or [node]
 
@@ -356,7 +370,7 @@ def _types_in(origin: Any) -> set[Type]:
 
 
 def _types_in_list(value: Any) -> set[Type]:
-    """Unlike a single float, which psycopg writes as a decimal, a list of floats keeps that type."""
+    """Return the types of a list's elements. psycopg writes a single float as a decimal, but not one in a list."""
     if isinstance(value, list):
         return {each for inner in value for each in _types_in_list(inner)}
     return {FLOAT if isinstance(value, float) else type_of(models.Value(value))}
@@ -446,7 +460,11 @@ def _numeric_or_float(node: Any) -> Type | None:
 
 
 def _null_if(node: Any) -> Type | None:
-    """The first argument keeps its type if an operator compares that type with the second argument's."""
+    """Return the type of NULLIF.
+
+    The first argument keeps its type if it is a date or a timestamp, or if both are integers. PostgreSQL compares
+    those without converting them. Otherwise the result has the common type of both.
+    """
     first, second = map(type_of, node.source_expressions)
     keeps = first.kind in MOMENTS or first.kind == second.kind == "integer"
     return first if keeps else _of_branches(node.source_expressions)
@@ -472,7 +490,11 @@ def _mean(node: Any) -> Type | None:
 
 
 def _truncated(node: Any) -> Type | None:
-    """Even a date is truncated to a datetime. Django's AT TIME ZONE gives a timestamp a zone, or takes it away."""
+    """Return the type of a Trunc, or None if its declared type is right.
+
+    PostgreSQL truncates even a date to a datetime. The AT TIME ZONE that Django writes turns a datetime with a zone
+    into a timestamp without one, and the reverse.
+    """
     if isinstance(node, functions.TruncDate) or isinstance(node.output_field, models.TimeField):
         return None
     zoned = settings.USE_TZ and isinstance(declared_field(node.lhs), models.DateTimeField)

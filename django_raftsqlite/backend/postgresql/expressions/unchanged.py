@@ -1,6 +1,7 @@
-"""The last translation of the few operations whose SQL changes only for some operands or in some places.
+"""The fallback to Django's own SQL, for the few operations that need other SQL only in some cases.
 
-Any other operation that the table marks "translate" is refused if no translation takes it.
+These translations are tried last. Any other operation that ``table`` marks "translate" is refused if none of its
+translations returns SQL.
 """
 
 from __future__ import annotations
