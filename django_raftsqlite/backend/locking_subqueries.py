@@ -1,4 +1,8 @@
-"""Takes the row locks of ``select_for_update()`` in a write's subquery. The driver locks only for a SELECT."""
+"""Takes the row locks for a ``select_for_update()`` in the subquery of a write.
+
+The driver honours FOR UPDATE only in a SELECT. So the subquery runs first, on its own, and its rows then replace it
+in the write.
+"""
 
 from __future__ import annotations
 

@@ -25,13 +25,17 @@ CASELESS: Final = "pg2_caseless"
 """ICU's root order on two levels, in which texts that differ only in case are equal."""
 
 _PLAIN: Final = b"\1"
-"""The weight of no accent, and of lower case. It is the least, so a level need not end with it."""
+"""The weight for "no accent" and for "lower case". It is the least, so it is stripped from the end of a level."""
 _GLIBC_IDEOGRAPHS: Final = range(0x4E00, 0x9FA6)
 _SYLLABLES: Final = range(0xAC00, 0xD7A4)
 
 _INVISIBLE = b"\xc0"
 _PUNCTUATION = b"\xc1"
-"""Bytes that UTF-8 lacks. Each stands before such characters beyond ASCII, and sorts them after those of ASCII."""
+"""Two bytes that never occur in UTF-8.
+
+In the last level of a key, one precedes each invisible or punctuation character beyond ASCII. That sorts the
+character after the ASCII characters of its kind.
+"""
 _SPELLING_ORDER: Final = bytes(
     dict.fromkeys(
         [

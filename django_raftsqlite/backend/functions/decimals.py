@@ -70,7 +70,11 @@ def as_text(value: Decimal) -> str:
 
 
 def from_sqlite(value: Any, places: int | None = None) -> Decimal:
-    """Return the decimal that a SQLite value stands for. ``places`` applies to a number; a text has its own."""
+    """Return the decimal that a SQLite value stands for.
+
+    A float is read with 15 significant digits. A number is then rounded to ``places``, if given. A text keeps its own
+    places.
+    """
     try:
         found = Decimal(f"{value:.15g}" if type(value) is float else value, _EXACT)
     except (decimal.InvalidOperation, TypeError):
@@ -83,7 +87,8 @@ def from_sqlite(value: Any, places: int | None = None) -> Decimal:
 def to_sqlite(value: Decimal) -> int | float:
     """Return the SQLite number that compares with every stored decimal as ``value`` does.
 
-    That is the nearest number, unless the nearest number stands for another decimal.
+    That is usually the nearest number. But the float nearest to 0.10000000000000000001 is the one that stands for
+    0.1, and the two decimals must not be equal. So the next higher float is returned for it.
     """
     if value.adjusted() < 19 and value == (whole := int(value)) and whole in _INTEGERS:
         return whole
@@ -310,7 +315,9 @@ class _Extreme:
 
     def __init__(self, sign: int) -> None:
         self._sign = sign
-        self._candidates: list[tuple[Decimal, Any, int]] = []  # each is better than all that came after it
+        # The values that may yet be the result, as (key, text, number of its row). The keys descend, so the first one
+        # is the result now.
+        self._candidates: list[tuple[Decimal, Any, int]] = []
         self._entered = self._left = 0
 
     def step(self, text: Any) -> None:

@@ -133,7 +133,10 @@ def spellings(text: str, limit: int) -> list[str] | None:
 
 
 def common_start(text: str) -> str:
-    """Return a beginning that all spellings of a value share, and after which each goes on in ASCII."""
+    """Return a prefix of all :func:`spellings` of a value: its text up to the first digit of its first number.
+
+    Without a number, that is the whole text. Otherwise the next character of each spelling, if any, is ASCII.
+    """
     digit = next((match for match in re.finditer(rf"{_STRING}|([0-9])", text) if match[1]), None)
     return text[: digit.end()] if digit else text
 
@@ -208,7 +211,7 @@ def has_keys(text: str | None, keys: str, needs_all: int) -> bool | None:
 
 
 def _number_order(text: str) -> bytes:
-    """Return bytes that sort as a number without an exponent does, and that no other such bytes begin with."""
+    """Return a sort key for the text of a number without an exponent. No such key is a prefix of another."""
     whole, _, places = text.lstrip("-").partition(".")
     found = len(whole).to_bytes(3) + (whole + places).rstrip("0").encode() + b"\0"
     return b"\0" + found.translate(_INVERTED) if text[0] == "-" else b"\1" + found

@@ -29,7 +29,7 @@ def read(number: Any, places: int | None, rounding: str = ROUND_HALF_UP) -> Deci
 
 
 def fits(value: Decimal) -> bool:
-    """Return whether a number of SQLite stands for a decimal."""
+    """Return whether SQLite can store a decimal as a number from which :func:`read` gives the same value back."""
     number = to_sqlite(value)
     return math.isfinite(number) and read(number, None) == value
 

@@ -34,7 +34,7 @@ def _continuous(array: str, fraction: Any) -> float | None:
 
 
 def _place(count: int, fraction: Any) -> int | None:
-    """Return the position, from 0, of the first of so many sorted values that reaches the fraction."""
+    """Return the index of the value that `percentile_disc()` chooses among ``count`` sorted values."""
     reached = math.ceil(_fraction(fraction) * count)
     return max(reached - 1, 0) if count else None
 

@@ -29,12 +29,16 @@ _GAPS: Final = {f"{ANY}*": [_GAP], f"{ANY}+": [ANY, _GAP], f"{ANY}+?": [ANY, _GA
 _BOUNDARIES: Final = {"m": r"\b(?=\w)", "M": r"\b(?!\w)", "y": r"\b", "Y": r"(?!\b)"}
 _LETTERS = 0x20000
 _SIGNS = 0xF0000
-"""The starts of two large blocks, of ideographs and for private use. Python takes only the first for letters."""
+"""The first code points of the two blocks from which symbols are taken.
+
+``_LETTERS`` begins ideographs, which Python's `re` takes for word characters. ``_SIGNS`` begins characters for
+private use, which it does not.
+"""
 _MAX_SLACK: Final = 1000
 _FEW: Final = 3
 _IN_GAPS: Final = frozenset({".*", ".+", r"\W", r"\S", r"\D"})  # [\s\S]* is a gap too
 _COSTLY: Final = re.compile(r"\.[*+]|\\[mMyYwWSD]|\[:")
-"""A gap, a word boundary or a large class. Without any, converting the text would cost more than it saves."""
+"""Finds a gap, a word boundary or a large class. Without one, symbols would cost more time than they save."""
 
 
 def _is_costly(pattern: str) -> bool:
@@ -55,7 +59,10 @@ def _split(parts: list[str], separator: str) -> list[list[str]]:
 
 
 def _earliest(piece: str) -> str:
-    """Return the pattern for a gap and a piece, if another gap follows."""
+    """Return the pattern for a gap and the ``piece`` after it, for use before another gap.
+
+    Where it can, the pattern keeps the search from trying later matches of the piece than the one that ends first.
+    """
     least, most = patterns.widths(piece)
     if least == most:
         return f"(?>{_GAP}{piece})"
@@ -156,5 +163,6 @@ def prepared(pattern: str, ignores_case: int, only_ascii: bool) -> regex.Prepare
             search = re.compile(translated).search
             quick_length = patterns.quick_length(translated)
             return regex.Prepared(search, translated, quick_length, None if only_ascii else symbol)
-    # This words the errors. It also serves back references, which fail above because no group captures.
+    # The plain translation raises the right error for a bad pattern. It also handles back references, which fail
+    # above because no group captures there.
     return regex.prepared(pattern, ignores_case, only_ascii)

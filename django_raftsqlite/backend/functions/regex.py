@@ -61,7 +61,7 @@ def _complement(ranges: Iterable[tuple[int, int]]) -> Ranges:
 
 
 class Translator:
-    """A reader of one pattern. The result holds for texts whose characters are at most ``highest``."""
+    """Translates one pattern. The result is valid for texts without a code point above ``highest``."""
 
     def __init__(self, pattern: str, *, ignores_case: bool, highest: int) -> None:
         if len(pattern) > MAX_LENGTH:
@@ -249,7 +249,12 @@ class Translator:
 
 
 class Prepared(NamedTuple):
-    """A translated pattern. It is surely quick up to ``quick_length``. ``symbol`` converts the text's characters."""
+    """A translated pattern.
+
+    - ``search`` is the method of the compiled pattern, and ``translated`` its text.
+    - ``quick_length``: a text of up to so many characters is surely searched quickly, and needs no time limit.
+    - ``symbol``, if given, must be applied to each character of a text before the search.
+    """
 
     search: Callable[[str], Any]
     translated: str
@@ -269,7 +274,7 @@ def prepared(pattern: str, ignores_case: int, only_ascii: bool) -> Prepared:
 
 
 def matcher(prepare: Callable[[str, int, bool], Prepared], seconds: float) -> Callable[..., Any]:
-    """Return the SQL function that searches with these translations, for so many seconds in each text."""
+    """Return an SQL function that matches a pattern, as ``prepare`` translates it. One text may take ``seconds``."""
     bounded = patterns.limited(lambda pattern, text: re.search(pattern, text) is not None, seconds)
 
     def matches(text: Any, pattern: Any, ignores_case: int) -> Any:

@@ -26,7 +26,10 @@ from . import regex
 
 MAX_LENGTH: Final = 1000
 _END: Final = 1
-"""In a set of characters, which is a number with one bit for each kind of them, the bit for the end of the match."""
+"""The bit that stands for the end of the match in a set of characters.
+
+Such a set is an integer. Each other bit stands for a range of characters that the pattern cannot tell apart.
+"""
 _MANY: Final = 10**9
 _COUNTS: Final = {"": (1, 1), "?": (0, 1), "*": (0, _MANY), "+": (1, _MANY)}
 _TOKEN: Final = re.compile(
@@ -35,7 +38,11 @@ _TOKEN: Final = re.compile(
 
 
 class _Part(NamedTuple):
-    """A repeated class of characters, a repeated group with its branches, or else a constraint such as `^`."""
+    """One part of a pattern: a class of ``characters``, a group with ``branches``, or else a constraint such as `^`.
+
+    The part repeats from ``least`` to ``most`` times. ``prefers`` is "longest" for a greedy repeat, "shortest" for a
+    lazy one, and empty for a fixed count.
+    """
 
     characters: int = 0
     branches: tuple[tuple[_Part, ...], ...] = ()
@@ -153,7 +160,7 @@ def _beginning(parts: _Parts, following: int) -> list[int]:
 
 
 def _swallows(run: _Part, parts: _Parts) -> bool:
-    """Return whether a part is a class with `*` or `+` that has all the characters of the other parts."""
+    """Return whether ``run`` is a class with `*` or `+` that contains every character which ``parts`` can match."""
     is_run = run.characters and run.least <= 1 and run.most == _MANY
     return bool(is_run) and not any(each.characters & ~run.characters for each in _all_parts(parts))
 

@@ -38,7 +38,7 @@ If a field, index or expression there is PostgreSQL's, set OPTIONS["compatibilit
 announcer: ContextVar[Callable[[int, str], None]] = ContextVar(
     "announcer", default=logging.getLogger("django_raftsqlite.migrations").log
 )
-"""The function that gets each sentence, after its log level."""
+"""The function that shows an announcement. Its arguments are a log level and the text."""
 
 
 def inform(text: str) -> None:
@@ -47,7 +47,7 @@ def inform(text: str) -> None:
 
 
 def warn(text: str) -> None:
-    """Announce something that nobody has asked for."""
+    """Announce something that may need action, such as an index that was dropped without being asked for."""
     announcer.get()(logging.WARNING, text)
 
 
@@ -75,7 +75,10 @@ def callers() -> list[FrameType]:
 
 
 def migration_in(frame: FrameType) -> Migration | None:
-    """Return the migration that runs an operation in a frame. Django tells a schema editor neither of them."""
+    """Return the migration that is running an operation in a stack frame, or None.
+
+    Django tells a schema editor neither the migration nor the operation, so they are found on the stack.
+    """
     migration = frame.f_locals.get("self")
     # Not isinstance(), which would evaluate a lazy object.
     return migration if issubclass(type(migration), Migration) and "operation" in frame.f_locals else None

@@ -1,7 +1,8 @@
-"""Tells which indexes and constraints of a model still count.
+"""Tells which *declarations* of a model still count: its indexes, its constraints and its ``unique_together``.
 
-Django's state keeps one whose field a migration has removed or renamed. PostgreSQL has dropped it with the column, or
-renamed the column in it, and never reads the declaration again. A rebuild would fail on it.
+When a migration removes or renames a field, Django's state keeps the declarations that name the field. These are
+*stale*. They do no harm on PostgreSQL, which drops or adapts the index with the column, and never reads the
+declaration again. But a rebuild of the table on SQLite would fail on them.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ def without_stale(model: Any, leaving: Collection[Any] = (), coming: Collection[
 
 
 def require_fields(editor: Any, model: Any, declaration: Any) -> None:
-    """Raise Django's error if a new declaration is stale from the start. A rebuild would leave it out."""
+    """Raise Django's error if a new declaration names a missing field. A rebuild would silently leave it out."""
     if not _fields_of(declaration) <= _names(model._meta.fields):
         declaration.create_sql(model, editor)
 

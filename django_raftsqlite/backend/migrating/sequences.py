@@ -1,7 +1,7 @@
-"""Runs PostgreSQL's statements on the sequence of a table's ids, within migrations, on ``sqlite_sequence``.
+"""Emulates the statements by which a migration reads or sets a sequence of ids on PostgreSQL, such as `setval()`.
 
-See https://www.postgresql.org/docs/18/functions-sequence.html. SQLite stores only the last id that it gave, and never
-gives an id below the table's highest.
+They are carried out on the table ``sqlite_sequence``. SQLite stores only the last id that it gave, and never gives an
+id below the table's highest. See https://www.postgresql.org/docs/18/functions-sequence.html.
 """
 
 from __future__ import annotations
@@ -103,7 +103,8 @@ def _last_id(editor: Any, sequence: str) -> int:
 def _set(editor: Any, sequence: str, value: int | str | None, is_called: object = True) -> str:
     """Do what ``setval()`` does, and return the query that gives its answer."""
     table = _table(editor, sequence)
-    if value is None:  # the highest id of an empty table
+    # For example, the value was `max(id)` of an empty table.
+    if value is None:
         return "SELECT NULL"
     last = int(value) - bool(re.fullmatch(r"(?i) *(0|f|false|n|no|off) *", str(is_called)))
     editor.look_up("DELETE FROM sqlite_sequence WHERE name = ?", table)

@@ -28,8 +28,9 @@ class Report(NamedTuple):
 def compare(connection: Any, *, only_migrated: Collection[str] = (), skipped: Collection[str] = ()) -> list[Report]:
     """Return the reports on a database's tables.
 
-    The apps ``only_migrated`` count as their migrations describe them. So do all, while a migration is unapplied.
-    The migrations ``skipped`` count as listed in the settings.
+    The tables of the apps in ``only_migrated`` are compared with the models that the applied migrations describe, and
+    not with the present models. While a migration is unapplied, that holds for all apps with migrations. The
+    migrations in ``skipped`` are treated like those that the option "skip_postgresql_sql" lists.
     """
     return [*_Database(connection, {*skipped, *listed(connection)}).reports(only_migrated)]
 

@@ -1,4 +1,7 @@
-"""What migrations have done to indexes and constraints behind Django's back. None of their code is run."""
+"""Finds what migrations meant to do to indexes and constraints by their own SQL, or only in Django's state.
+
+The migrations are only read. None of their code is run.
+"""
 
 from __future__ import annotations
 
@@ -21,10 +24,13 @@ _NAMED = re.compile(
 
 
 class History:
-    """The last word of the migrations' own SQL and state operations on each name, in lower case.
+    """For each name of an index or a constraint, what the last migration that mentions it meant to do.
 
-    ``dropped`` has the names that were meant to go, and ``created`` the SQL that was meant to create the others.
-    ``skipped`` names the migrations in which SQL is skipped.
+    All names are in lower case.
+
+    - ``dropped`` has the names that a migration meant to drop.
+    - ``created`` has, for each name that a migration meant to create by its own SQL, that SQL.
+    - ``skipped`` names the migrations in which SQL is skipped.
     """
 
     def __init__(self, migrations: Iterable[Any], skipped: Collection[str]) -> None:

@@ -37,7 +37,7 @@ class Rule(NamedTuple):
         return folded(self.source.name or "")
 
     def does_the_work_of(self, other: Rule) -> bool:
-        """Return whether a table with this rule has no need of the other."""
+        """Return whether this rule makes ``other`` needless, as a unique constraint does an index on its columns."""
         is_stronger = (self.kind, other.kind) in {(PRIMARY, UNIQUE), (PRIMARY, INDEX), (UNIQUE, INDEX)}
         if self.kind != other.kind and not is_stronger:
             return False
@@ -77,7 +77,7 @@ def words_of(sql: str) -> list[str]:
 
 
 def spaced(sql: str) -> str:
-    """Return those words as one text, in which another can be searched."""
+    """Return the :func:`words_of` a text with a space around each, so that `in` finds only whole words."""
     return f" {' '.join(words_of(sql))} "
 
 

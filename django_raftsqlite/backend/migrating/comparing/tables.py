@@ -29,10 +29,14 @@ _CHILDREN = 'SELECT 1 FROM sqlite_schema AS t, pragma_foreign_key_list(t.name) W
 
 
 class Comparison:
-    """The ``differences`` of a table from its model, as sentences, and the ``statements`` that mend them.
+    """The comparison of one table with its model.
 
-    ``notes`` has what may be meant, though no migration shows that. No statement drops a column or loses a value.
-    One that drops a rule or converts values needs a skipped migration as its cause, and has one of the ``warnings``.
+    - ``differences`` has a sentence for each difference, and ``statements`` the SQL that mends them.
+    - ``notes`` has findings that may be intended, although no migration shows that.
+    - ``warnings`` says what the statements give up.
+
+    No statement drops a column or loses a value. A statement that drops a rule or converts values is given only if a
+    skipped migration has caused the difference, and always with a warning.
     """
 
     def __init__(self, connection: Any, model: Any, history: Callable[[], History]) -> None:
@@ -52,7 +56,8 @@ class Comparison:
         if not stored.clauses:
             self._differ("The table is missing.", sql, *(each.sql for each in declared.parts))
             return
-        # These three follow the mending, so that a rebuild at its end knows the whole table.
+        # These three attributes are updated with each mending statement, so that a final rebuild creates the mended
+        # table.
         self._columns = columns_of(stored.clauses)
         self._constraints = [each for each in stored.clauses if each.column is None]
         self._parts = [each for each in stored.parts if not each.is_ours]
@@ -67,7 +72,7 @@ class Comparison:
 
     @property
     def statements(self) -> list[str]:
-        """The mending SQL. The PostgreSQL setup must not take it for a project's, which it may change or refuse."""
+        """The mending SQL. The PostgreSQL setup marks it as SQLite's, so that the reader leaves it unchanged."""
         mark = f"{MARK} " if self._editor.connection.compatibility == "postgresql" else ""
         return [mark + each for each in self._statements]
 
@@ -91,14 +96,18 @@ class Comparison:
         return stored._replace(clauses=clauses + self._constraints, parts=[*self._parts])
 
     def _differ(self, sentence: str, *statements: str | None) -> None:
-        """Record a difference. None stands for a statement that SQLite lacks."""
+        """Record a difference and the statements that mend it. None stands for a change that needs a rebuild."""
         self.differences.append(sentence)
         self._statements += filter(None, statements)
         if None in statements:
             self._needs_rebuild = True
 
     def _may_mend(self, sentence: str, cause: str | None, loss: str) -> bool:
-        """Return whether a difference gets SQL with a ``loss``. If not, record the difference without SQL."""
+        """Return whether a difference may be mended by SQL that gives something up, which ``loss`` describes.
+
+        That is allowed only if ``cause`` is a skipped migration, and adds a warning. Otherwise the difference is
+        recorded here, without SQL.
+        """
         if cause not in self._history().skipped:
             self._differ(f"{sentence} No SQL is given, since no skipped migration is known to be the cause.")
             return False
@@ -106,7 +115,10 @@ class Comparison:
         return True
 
     def _cause(self, *columns: str, follows_key: bool = False) -> str | None:
-        """Return the migration that meant to change one of these columns, or else the key that it refers to."""
+        """Return the migration that meant to change one of these columns, or None.
+
+        With ``follows_key``, a change of the field that a foreign key refers to counts as well.
+        """
         causes = self._history().causes
         label = self._model._meta.label_lower
         for name in sorted(map(folded, columns)):
@@ -275,7 +287,7 @@ class Comparison:
         return self._history().causes.get(rule.name, together)
 
     def _is_left_over(self, rule: Rule, declared: Table) -> bool:
-        """Return whether an undeclared rule was meant to go. It gets a note if nothing tells."""
+        """Return whether a migration meant to drop a rule that the model lacks. Add a note if that is unclear."""
         history = self._history()
         if rule.name in history.dropped:
             return True

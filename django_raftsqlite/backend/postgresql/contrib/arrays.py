@@ -23,12 +23,12 @@ from ..translations import Sql, is_array_constructor, translates
 array: Any = array_module  # the type stubs lack most of its classes
 
 _MOST_TESTS = 32
-"""The number of elements up to which a lookup searches the stored text, instead of calling Python."""
+"""A lookup with at most this many elements searches the array's stored text in SQL. More need Python."""
 _INDEXED = {"float": "CAST({} AS REAL)", "numeric": "CAST({} AS NUMERIC)", "binary": "unhex({})"}
 
 
 def constant(node: Any, compiler: Any) -> str | None:
-    """Return the stored text of a lookup's right side, or None if that side has more than Python values."""
+    """Return the stored text of a lookup's right side, or None if that side contains an SQL expression."""
     field = field_of(node.lhs)
     rhs = node.rhs
     if is_array_constructor(rhs):
@@ -40,7 +40,11 @@ def constant(node: Any, compiler: Any) -> str | None:
 
 
 def _occurs(column: Sql, value: Any, field: Any) -> Sql | None:
-    """Return the condition that a column has an element, or None if a search in the text could be misled."""
+    """Return the condition that an array column contains ``value``, as a search in the column's stored text.
+
+    Return None for NULL, for a value of more than 1,000 characters, and for a value whose text could also match
+    across the border of two elements.
+    """
     text = str(stored_array([value], field, limits=False))[1:-1]
     if value is None or text[:2] in {'",', '"]'} or len(text) > 1000:
         return None

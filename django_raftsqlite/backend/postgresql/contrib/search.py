@@ -36,7 +36,11 @@ def _config(node: Any, compiler: Any) -> Sql:
 
 
 def _as_document(node: Any, compiler: Any) -> Sql:
-    """Return a node's text. The stored form of an array has the same words only if its elements are texts."""
+    """Return the text in which to search for a node's words.
+
+    An array of texts stays in its stored form, which has the same words. Any other array is cast to PostgreSQL's
+    text.
+    """
     field = field_of(node)
     if is_array(field) and type_of_field(element_field(field)).kind != "text":
         node = Cast(node, TextField())
@@ -107,11 +111,15 @@ def _match(node: Any, compiler: Any) -> Sql:
 
 
 def _by_patterns(query: queries.Query, vector: Sql) -> tuple[Sql, bool]:
-    """Return a condition without Python that each matching vector fulfills, and whether no other vector does."""
+    """Return a condition in plain SQL that is true for every vector which matches the query, and whether it is exact.
+
+    If it is not exact, other vectors may pass it too, and Python must test those that pass.
+    """
     if isinstance(query, queries.Term):
         if not _PLAIN_LEXEME.fullmatch(query.lexeme):
             return ("1", []), False
-        # The first pattern is quick, since it begins with neither a space nor a quote, which every entry has.
+        # The first pattern only filters. It is quick, because it does not begin with a space or a quote, which occur
+        # in every entry of a vector.
         quick = f"*{query.lexeme}*"
         whole = f"* '{query.lexeme}" + ("*" if query.prefix else "'[: ]*")
         sql = fill("({0} GLOB {1} AND ' ' || {0} || ' ' GLOB {2})", vector, ("%s", [quick]), ("%s", [whole]))
