@@ -90,12 +90,12 @@ class Translating(KnowingForms, Authoring, Narrowing, plain_compiler.WithinLimit
             return sql, bound(params)
 
     def converting(self, convert: Callable[..., Any], *arguments: Any) -> Any:
-        """Call a function that converts values."""
+        """Call a function that converts values, and raise the driver's errors from it as Django's."""
         with self.connection.wrap_database_errors:
             return convert(*arguments)
 
     def finished(self, sql: str, values: Sequence[Any]) -> Sql:
-        """Return a template's statement, and say that it is ours."""
+        """Return the kept SQL of a query's shape with its bound values. Note it among ``own_statements``."""
         statement = sql, self.converting(bound, values)
         self.connection.own_statements.append(statement)
         return statement
@@ -104,7 +104,8 @@ class Translating(KnowingForms, Authoring, Narrowing, plain_compiler.WithinLimit
         """Return Django's SQL for a column that equals a value, without copying the column as Django does."""
         if hasattr(node, "as_sqlite") or node.bilateral_transforms:  # a library has added that
             return super(plain_compiler.WithinLimits, self).compile(node)
-        if type(node.rhs) is int and not -(2**63) <= node.rhs < 2**63:  # Django sees to that except for foreign keys
+        # No row has an integer beyond 64 bits. Django handles that itself, except for foreign keys.
+        if type(node.rhs) is int and not -(2**63) <= node.rhs < 2**63:
             raise EmptyResultSet
         column, _ = self.compile(node.lhs)
         value, params = node.process_rhs(self, self.connection)
@@ -249,7 +250,8 @@ class SelectCompiler(
     def _get_combinator_part_sql(self, compiler: Any) -> Any:
         compiler.needs_order = self.selects_exactly or self.query.is_sliced or compiler.query.is_sliced
         sql, params = super()._get_combinator_part_sql(compiler)
-        # Only in a subquery may a part have an order and a limit, and only outside of one may it be recursive.
+        # SQLite allows ORDER BY and LIMIT in a part of a union only within a subquery. But the recursive part of a
+        # CTE must not be a subquery. So a part becomes one only if it has to.
         if sql.startswith("(SELECT") and not (compiler.is_sorted or compiler.query.is_sliced):
             return sql[1:-1], params
         return sql if sql.startswith("SELECT") else f"SELECT * FROM {sql}", params

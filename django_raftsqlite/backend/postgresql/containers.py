@@ -100,9 +100,10 @@ def element_field(field: Any) -> Any:
 
 
 def element_type(field: Any, connection: Any = None, *, limits: bool = True, cuts: bool = True) -> str:
-    """Return the name that the SQL functions for arrays have for the type of :func:`element_field`.
+    """Return the type of an array's elements as the SQL functions for arrays name it, such as "integer(32)".
 
-    Too long a text is cut, as by the cast that Django writes for each array. Without ``cuts``, it is an error.
+    Without ``limits``, the name has no size. With ``cuts``, a text that is too long is cut, as by the cast that
+    Django writes for each array. Without ``cuts``, such a text is an error.
     """
     field = element_field(field)
     found = type_of_field(field)

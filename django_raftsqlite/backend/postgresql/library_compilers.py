@@ -24,7 +24,10 @@ _CLASSES: Final = (
 
 @lru_cache(maxsize=256)
 def _translating(theirs: type, module: str) -> type:
-    """Return a compiler class in which a module's methods stand between a library's and Django's."""
+    """Return a subclass of a library's compiler that also derives from the matching compiler of ``module``.
+
+    The library's methods come first, then this package's, and then Django's.
+    """
     name = next(each for each in _CLASSES if issubclass(theirs, getattr(django_compiler, each)))
     ours: type = getattr(import_module(module), name)
     if issubclass(ours, theirs):

@@ -15,7 +15,7 @@ from enum import Enum, auto
 class Shortcut(Enum):
     """A kind of quicker SQL. The comments name the modules that write it.
 
-    All but the first change SQLite's plan. A query that they make too dear gives them up in this order.
+    All but the first change SQLite's plan. If they make a query too slow, it gives them up in this order.
     """
 
     EXPRESSIONS = auto()  # expressions.rewriting

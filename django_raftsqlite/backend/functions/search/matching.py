@@ -18,7 +18,11 @@ MAX_STEPS: Final = 2_000_000
 
 
 class _Places(NamedTuple):
-    """Where a part of a phrase ends: at these positions, or if ``negated`` at all others. It spans ``width``."""
+    """Where a part of a phrase matches in a document.
+
+    Its matches end at the positions ``ends``, or if ``negated`` at all other positions. ``width`` is the distance
+    from the first word of a match to its last.
+    """
 
     ends: Collection[int] = ()
     negated: bool = False
@@ -97,7 +101,8 @@ class CoverFinder:
     def shortest(self, indexes: range) -> range:
         """Return the shortest beginning of ``indexes`` whose words satisfy the query, or else an empty range.
 
-        Raises OperationalError after MAX_STEPS in all. A replayed write must fail alike, so the counting is frozen.
+        Raise OperationalError once all calls together have tested more than MAX_STEPS terms. The way of counting must
+        never change, since a replayed write must fail on every node or on none.
         """
         self._positions.clear()
         for count, index in enumerate(indexes, 1):

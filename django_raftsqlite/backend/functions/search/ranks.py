@@ -39,9 +39,9 @@ _DEFAULT_WEIGHTS: Final = {"D": 0.1, "C": 0.2, "B": 0.4, "A": 1.0}
 _NUMBER: Final = re.compile(r"[-+]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][-+]?[0-9]+)?")
 _SUM_OF_INVERSE_SQUARES: Final = 1.64493406685
 _FAR: Final = 101
-"""From this distance on, all pairs are equally weak."""
+"""The distance, in positions, from which on all pairs of words add the same tiny strength."""
 _UNMOVED_BY_FAR: Final = 1e-6
-"""From this rank on, rounding removes what two far words add."""
+"""From this score on, the strength of a pair at the distance ``_FAR`` is lost in rounding, so it is skipped."""
 _UNPOSITIONED: Final[Positions] = {MAX_POSITION: "D"}
 _LOG_LENGTH = 1
 _LENGTH = 2

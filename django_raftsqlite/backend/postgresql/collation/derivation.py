@@ -63,7 +63,10 @@ def _reads_or_writes(query: Any) -> bool:
 
 
 def collation_of(compiler: Any, *operands: Any) -> str | None:
-    """Return the order of ours in which a statement compares some texts, or None to leave them to SQLite."""
+    """Return the collation in which a statement compares the operands: EN_US, ICU or CASELESS.
+
+    Return None if the comparison is left to SQLite, as it is for other collations and for other types than text.
+    """
     texts = [each for each in operands if is_text(each) or _declares_text(each, compiler.connection)]
     if not texts or not _reads_or_writes(compiler.query):
         return None
@@ -75,7 +78,10 @@ def collation_of(compiler: Any, *operands: Any) -> str | None:
 
 
 def deciding_column(columns: list[Any], connection: Any) -> Any:
-    """Return the part's column that gives a union's column its collation. Among equals, that is the first."""
+    """Given one column of each part of a union, return the one whose collation the union's column gets.
+
+    That is the column with the strongest reason for its collation, and among equally strong ones the first.
+    """
 
     def rank(node: Any) -> int:
         return max(_DEFAULT, (_reason(node, connection, True) or (_DEFAULT,))[0])

@@ -1,7 +1,8 @@
 """The translations that sort and compare text.
 
-The option's order compares keys, so that each text needs one call of Python. The orders of ICU may be a column's or
-an index's collation, and so use `COLLATE`, except for a sort that no such index serves.
+For EN_US, the order of the option "collation", the SQL compares sort keys. So each text needs only one call of
+Python. The orders ICU and CASELESS may be the collation of a column or an index, so the SQL uses `COLLATE` for them.
+Only a sort that no such index serves uses their keys.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The collation of SQLite for which a name in ``db_collation`` or ``Collate()`` stands.
 
-A schema holds our name, so only Django needs to know a name that ``CreateCollation`` defines. Each process reads
-those from the files of the migrations.
+A schema holds this package's name for a collation, such as `pg2_icu`. So SQLite never needs to know a name that
+``CreateCollation`` defines. Each process reads those names from the files of the migrations.
 """
 
 from __future__ import annotations
@@ -48,7 +48,10 @@ def _registered(registrars: tuple[Registrar, ...]) -> frozenset[str]:
 
 @lru_cache(maxsize=1)
 def _created(_settings: object) -> dict[str, str | None]:
-    """Return the meanings of the names that migrations define. The argument tells the cache of other settings."""
+    """Return SQLite's collation for each name that a migration defines.
+
+    The argument is only the key of the cache, so that other settings make the migrations be read again.
+    """
     loader = MigrationLoader(None, load=False, ignore_no_migrations=True)
     loader.load_disk()
     migrations = (migration for _, migration in sorted(loader.disk_migrations.items()))

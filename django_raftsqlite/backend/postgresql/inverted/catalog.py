@@ -36,7 +36,10 @@ LookUp: TypeAlias = Callable[..., list[Any]]
 
 
 class Term(NamedTuple):
-    """An indexed value and its ``kind`` of keys. Its SQL ``template`` calls the ``columns`` "0", "1" etc."""
+    """An indexed value, and the ``kind`` of its keys: "lexemes", "members" or "trigrams".
+
+    ``template`` is the value's SQL, in which "0", "1" and so on stand for the ``columns``.
+    """
 
     kind: str
     template: str
@@ -44,14 +47,20 @@ class Term(NamedTuple):
 
 
 def stub_condition(terms: Sequence[Term]) -> str:
-    """Return the WHERE clause of a stub: an empty index on the terms' columns, which SQLite renames for us."""
+    """Return the WHERE clause of a stub, which is always false and describes the terms.
+
+    The stub is an empty index on the terms' columns. So when a column is renamed, SQLite updates the stub.
+    """
     described = json.dumps([(term.kind, term.template, len(term.columns)) for term in terms])
     return STUB_MARK + apsw.format_sql_value(described.replace("%", "\\u0025"))  # Django interprets a %
 
 
 @dataclass(frozen=True)
 class Definition:
-    """A term of a table whose primary key is the column ``pk``. ``generated`` says that one of its columns is so."""
+    """What one inverted index holds: a ``term`` of a ``table`` whose primary key is the column ``pk``.
+
+    ``generated`` is true if one of the term's columns is a generated column.
+    """
 
     table: str
     pk: str
@@ -65,12 +74,12 @@ class Definition:
 
     @cached_property
     def id(self) -> int:
-        """A number that means this definition in every database."""
+        """A hash of the definition, which is the same in every database."""
         return int.from_bytes(hashlib.sha256(self.text.encode()).digest()[:6]) >> 1
 
     @cached_property
     def version(self) -> str:
-        """The way in which this process computes the keys."""
+        """The version of the keys that this process computes. It includes the stemmer's, if the term uses that."""
         stems = any(name in self.term.template for name in STEMMING_FUNCTIONS)
         return f"{KEYS_VERSION}, stemmer {stemmer_version()}" if stems else KEYS_VERSION
 
@@ -86,7 +95,8 @@ class Definition:
         table = quoted(self.table)
         watched = [quoted(column) for column in (self.pk, *self.term.columns)]
         changed = " OR ".join(f"old.{column} IS NOT new.{column} COLLATE BINARY" for column in watched)
-        # OF spares all other updates the trigger. It goes by the names after SET, where no generated column stands.
+        # With UPDATE OF, the trigger runs only if SET names a watched column. SET never names a generated column, so
+        # a term with one needs the trigger for every update.
         of = "" if self.generated else f" OF {', '.join(watched)}, rowid, _rowid_, oid"
         events = {
             f"{INVERTED}_{self.id}_insert": f"INSERT ON {table}",
@@ -124,9 +134,10 @@ def declared(look_up: LookUp) -> Iterator[tuple[Definition, str]]:
 
 
 class Build(NamedTuple):
-    """The entries under one ``number``, which hold so many ``rows`` in about ``size`` bytes.
+    """One set of an index's entries, which are stored under ``number``.
 
-    The walk through the table has written ``fresh`` of these bytes, and has reached the primary key ``last``.
+    They hold ``rows`` rows in about ``size`` bytes. A build is filled by a walk through the table. That walk has
+    written ``fresh`` of the bytes, and has reached the primary key ``last``.
     """
 
     number: int
@@ -142,7 +153,11 @@ class Build(NamedTuple):
 
 
 class Index(NamedTuple):
-    """An index, with its complete build and its unfinished one. Each write of its state draws a new ``revision``."""
+    """The stored state of an index.
+
+    ``serving`` is the complete build, and ``building`` the unfinished one. Either may be None. Each :meth:`save`
+    draws a new random ``revision``.
+    """
 
     name: str
     definition: Definition

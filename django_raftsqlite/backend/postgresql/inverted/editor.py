@@ -49,9 +49,10 @@ def _is_copied(look_up: LookUp, definition: catalog.Definition) -> bool:
 
 
 def reconcile(editor: Any, *, creates: bool) -> None:
-    """Forget each index that lacks its stub or its triggers. With ``creates``, begin one for each remaining stub.
+    """Remove each index that lacks its stub or its triggers.
 
-    Rows may have been written while the triggers were missing, so new triggers never come with old entries.
+    With ``creates``, also begin an index for each stub that has none. That index starts without entries, since rows
+    may have been written while the triggers were missing.
     """
     look_up = editor.look_up
     wanted = dict(catalog.declared(look_up))

@@ -27,14 +27,14 @@ _PLAIN_VECTOR: Final = re.compile(r"(?:'[^' \\\0]+'(?::[0-9A-D,]+)?(?: |\Z))*+")
 
 
 class Range(NamedTuple):
-    """The need for any key from ``first`` to ``last``."""
+    """A condition on a value's keys: one of them must lie between ``first`` and ``last``, both included."""
 
     first: str
     last: str
 
 
 class Need(NamedTuple):
-    """The need for at ``least`` so many of the ``parts``. With 0, any value may match."""
+    """A condition on a value's keys: at least ``least`` of the ``parts`` must hold. With 0, every value meets it."""
 
     least: int
     parts: list[Need | Range]
@@ -62,7 +62,7 @@ def _lexemes(vector: str) -> Iterable[str]:
 
 
 def matching(query: queries.Query | None) -> Need | Range:
-    """Return what a vector needs to match a query."""
+    """Return the condition on the keys of a vector that matches a query."""
     if isinstance(query, queries.Term):
         key = query.lexeme[:_MAX_LEXEME]
         return Range(key, key.ljust(_MAX_LEXEME, "\U0010ffff") if query.prefix else key)
@@ -110,7 +110,10 @@ def _members(container: str) -> Iterable[str]:
 
 
 def containing(container: str, *, every: bool = True) -> Need:
-    """Return what JSON or an array needs to contain every member of a container, or else any member."""
+    """Return the condition on the keys of JSON or an array that contains the members of ``container``.
+
+    With ``every``, the value must contain all of those members. Otherwise one is enough.
+    """
     return _of_keys(_members(container), None if every else 1)
 
 
@@ -134,12 +137,16 @@ def _split(text: str, *, is_whole: bool = True) -> set[str]:
 
 
 def including(part: str) -> Need:
-    """Return what a text needs to include another one, in any case."""
+    """Return the condition on the keys of a text that includes ``part``, in upper or lower case."""
     return _of_keys(_split(folded(part), is_whole=False))
 
 
 def resembling(text: str, threshold: float) -> Need:
-    """Return what a text needs to reach a similarity, which is at most the share of the searched trigrams it has."""
+    """Return the condition on the keys of a value whose similarity to ``text`` reaches the threshold.
+
+    A similarity is at most the share of the searched trigrams that the value has. So with 10 searched trigrams and a
+    threshold of 0.3, the value needs 3 of them.
+    """
     wanted = _split(unicode.lower(text))
     keys = _split(folded(text))
     if not wanted:
