@@ -1,7 +1,7 @@
 """``manage.py raft files`` moves the files of a GroupStorage in and out, and looks after the deleted ones.
 
 An import follows symbolic links, and an export never writes outside its directory. An upload counts as abandoned
-after a day.
+a day after its last chunk has arrived.
 """
 
 from __future__ import annotations
