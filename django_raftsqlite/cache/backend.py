@@ -143,7 +143,7 @@ class GroupCache(StandardCache):
                 f"for the pattern {pattern!r}, the KEY_FUNCTION of this cache gives {made!r}, which does not end in "
                 "the pattern"
             )
-        made.encode()  # see validate_key()
+        made.encode()  # raises UnicodeEncodeError for a lone surrogate, as validate_key() does for a key
         prefix = made.removesuffix(pattern)
         return prefix, re.sub(r"([*?\[])", r"[\1]", prefix) + pattern.replace("[", "[[]")
 

@@ -30,7 +30,10 @@ _SOURCES: Final = {
 
 
 class Conversions(columns.Conversions):
-    """The conversions of the SQLite setup, in which texts and integers have no limits."""
+    """Converts the stored values of altered fields in the SQLite setup, for example from text to a decimal.
+
+    Unlike in the PostgreSQL setup, a shorter ``max_length`` or a smaller integer field leaves the values unchanged.
+    """
 
     def of_added(self, model: Any, field: Any) -> str | None:
         is_computed = field.has_db_default() and not isinstance(field._db_default_expression, models.Value)

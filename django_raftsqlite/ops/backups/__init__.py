@@ -10,9 +10,10 @@ These rules span several modules:
 - A backup and a restore both run ``check_restorable``. A backup is read back before its manifest is written, and a
   restore checks the SHA-256.
 - ``--keep`` removes nothing from an archive that has no backup yet, because the first backup may be under way.
-- A database that is rebuilt from another database's backups records that source. It stores the record as the id of a
-  backup that does not exist, so that the log needs no new kind of entry.
-- A standalone node without a port that takes over a plain copy of the file counts as another database.
+- Each database records the ids of its own backups through its log. If it is rebuilt from another database's backups,
+  it adds a made-up id that names that source (``ownership._SOURCE``). So the log needs no new kind of entry.
+- A node that has no peers and opens no port may start on a copy of a database file that came without its log. It then
+  counts as another database, so it does not own the original's backups.
 - A replay compares its digests with those that the cluster recorded. A digest covers all earlier entries, so only the
   last comparison decides. A leader that recorded wrong digests for a moment therefore blocks no later restore. An
   entry has no digest if a release before 0.3.0 archived it, or if the leader no longer had the digest in memory.
@@ -23,7 +24,7 @@ These rules span several modules:
 - A drill checks only the newest two backups, and fails if the newest was taken before the current archive began. It
   reports the archive as stopped if the node's writes have not arrived there after two of the archive's intervals and
   the time for an upload. On a machine without a node, a drill works in ``TMPDIR`` and records no result. It then
-  notices a stopped archive only if that ends before the newest backup.
+  notices a stopped archive only if the archive's last entry is older than the newest backup.
 
 A rebuilt or recovered database starts a new archive. A time before that archive's first backup can only be restored
 from the earlier archive, which may not have the true state. Suppose that archive A ends at 10:00, and that the first

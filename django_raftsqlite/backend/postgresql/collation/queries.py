@@ -1,4 +1,8 @@
-"""The part of the compiler of SELECT that fits a query to an order by keys."""
+"""Adapts a SELECT that orders texts by a collation.
+
+Such a query sorts by each text's *sort key*, a computed value whose plain order is the collation's order. A
+*companion* is an index on the sort keys of another index's columns.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,7 @@ from .expressions import by_keys, sort_key
 
 
 class SortingByKeys:
-    """The part of the compiler. ``_has_keys`` says whether a term of a union's order is a key."""
+    """A mixin for the SELECT compiler. ``_has_keys`` says whether a union's ORDER BY has a term with a collation."""
 
     query: Any
     connection: Any
@@ -56,7 +60,7 @@ class SortingByKeys:
         return ["SELECT * FROM (", *parts, ")"] if self._has_keys else parts, params  # a union sorts only by columns
 
     def get_extra_select(self, order_by: Any, select: Any) -> Any:
-        """Keep DISTINCT from computing a key for each row, if it has the text already."""
+        """Keep SELECT DISTINCT from selecting the sort keys of ORDER BY, which it would compute for each row."""
         if self.query.distinct:
             selected = [node for node, _, _ in select]
             order_by = [
@@ -67,7 +71,7 @@ class SortingByKeys:
         return super().get_extra_select(order_by, select)  # type: ignore[misc]
 
     def _without_key(self, term: Any, sql: Any) -> Any:
-        """Return a term of an order with its text in the place of that text's key, for DISTINCT to select."""
+        """Return the SQL that DISTINCT selects for an ORDER BY term: the text itself, in place of its sort key."""
         if sql[2] or collation_of(self, term.expression) != EN_US:
             return sql
         text, params = self.compile(term.expression)
@@ -107,17 +111,20 @@ class SortingByKeys:
         return bool(self.query.distinct and self.query.high_mark is None and not self.query.default_cols)
 
     def _has_key(self, node: Any) -> bool:
-        """Return whether a node is a column that sorts by the option's key."""
+        """Return whether a node is a column that sorts by the sort key of ``OPTIONS["collation"]``."""
         return is_column(node) and collation_of(self, node) == EN_US
 
     def _is_equality(self, node: Any) -> bool:
-        """Return whether a condition says that such a column equals a constant or another such column."""
+        """Return whether a condition says that a column with a sort key equals a text, or another such column."""
         if type(node) is not lookups.Exact or node.bilateral_transforms:
             return False
         return self._has_key(node.lhs) and (isinstance(node.rhs, str) or self._has_key(node.rhs))
 
     def _grouped_by_keys(self, columns: list[Any], group_by: list[Any]) -> list[Any]:
-        """Group a slice by the terms of its order, so that SQLite can walk a companion and stop early."""
+        """Return the GROUP BY terms, as sort keys if the query has a LIMIT and is ordered by its grouped columns.
+
+        SQLite can then read the groups in order from a companion, and stop at the LIMIT.
+        """
         columns = columns[: len(group_by)]
         if self.query.high_mark is None or not columns or not all(map(is_column, columns)):
             return group_by
@@ -125,7 +132,9 @@ class SortingByKeys:
         if grouped != {self.compile(each)[0] for each in columns} or not lead_an_index(columns[:1], self.where):
             return group_by
         if self.where and not any(each.target.unique for each in columns):
-            return group_by  # through the filter's index, each row of a large group would need its key
+            # SQLite may find the rows through an index for WHERE, instead of the companion. It would then compute a
+            # sort key for every row, rather than one for each group.
+            return group_by
         return [self.compile(sort_key(each, self)) for each in columns] if self.takes(Shortcut.GROUPING) else group_by
 
     def _compared_columns(self, order: list[Any]) -> list[Any]:
@@ -150,7 +159,10 @@ def _as_equality(node: Any) -> Any:
 
 
 def _precedes(column: Any, others: list[Any]) -> bool:
-    """Return whether an index has a column before one of some others. Its companion then needs both keys."""
+    """Return whether some index lists ``column`` before one of ``others``.
+
+    The companion of an index on (a, b) serves `WHERE a = 'x' ORDER BY b` only if WHERE also fixes the sort key of a.
+    """
     name = column.target.name
     later = {each.target.name for each in others if each.alias == column.alias}
     keys = indexes_of(column.target.model).keys if later else ()

@@ -303,7 +303,10 @@ def _wrapped(node: Any) -> Type | None:
 
 
 def _is_guessed(node: Any) -> bool:
-    """Return whether Django has only guessed a node's type from its operands. A site's own Func may give any type."""
+    """Return whether a node is a project's own Func whose result type is unknown, or a subquery that selects one.
+
+    Without an ``output_field``, Django assumes the type of the Func's operands, although its SQL may return any type.
+    """
     if isinstance(node, Query):
         return any(map(_is_guessed, selected(node)))
     return isinstance(node, models.Func) and is_sites(node) and is_inferred(node) and not has_known_formula(node)

@@ -133,7 +133,7 @@ def as_sqlites(value: Any, connection: Any) -> Any:
 
 
 def shown(value: Any, connection: Any) -> Any:
-    """Return a parameter in a form that the log of queries can quote."""
+    """Return a parameter in a form that Django's query log can quote: a list, for example, as its ``str()``."""
     if isinstance(value, list | tuple | dict):
         return str(value)
     return _json_text(value) or as_sqlites(value, connection)
@@ -225,7 +225,7 @@ _OWN_PARSERS: Final[dict[str, Callable[[str], Any]]] = {
 }
 
 
-# ---- values that need no SQL to fit their place
+# ---- values that Python can convert to their column's type, without a cast in SQL
 
 
 class Unfit(Exception):
@@ -259,10 +259,11 @@ It raises Unfit for a value that it cannot convert in Python, such as a float fo
 
 
 def speller(field: Any, *, is_assigned: bool) -> Speller:
-    """Return a :data:`Speller` for a column of the field's type.
+    """Return a function that converts a Python value to the parameter to bind for a column of the field's type.
 
-    With ``is_assigned``, the values will be stored in the column, so its limits apply. Otherwise they are only
-    compared with it.
+    For a UUIDField, for example, the function turns a UUID into its 32 hexadecimal digits. With ``is_assigned``, the
+    values will be stored in the column, so its limits apply, such as ``max_length``. Otherwise they are only compared
+    with the column.
     """
     kind = kind_of_field(field)
     ordinary = frozenset(_ORDINARY.get(kind, ()))

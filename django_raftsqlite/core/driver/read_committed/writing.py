@@ -1,4 +1,8 @@
-"""What a read committed transaction has from its first write or lock on, wherever its statements run."""
+"""Bundles the objects that a read committed transaction needs to write, such as its write set and its row locks.
+
+The transaction creates the bundle at its first write or lock. Both runners of statements use the same bundle: the one
+that works on private views, and the one that works under the write lease.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ from ..waiting.lease_client import LeaseClient
 
 
 class Writing(NamedTuple):
-    """The parts that a transaction shares with its runner. The thread that holds its mutex owns them."""
+    """The objects that a transaction shares with its runner. Use them only while holding the transaction's mutex."""
 
     node: Node
     activity: Activity
