@@ -133,7 +133,7 @@ def follow(
 ) -> Generator[Batch, None, None]:
     """Yield batches of the watched models' changes, in commit order, and each change at least once.
 
-    A batch has up to 1,000 ``changes``, their distinct ``keys``, and ``missed``.
+    A batch has up to 1,000 ``changes``, and their distinct ``keys``. If ``missed`` is true, any row may have changed.
 
     ``name``
         One process of the cluster follows under this name, and the others wait. A batch is done when the loop asks

@@ -13,7 +13,7 @@ from .admission import Admission
 class Bootstrapping:
     """Keeps an initial member with a lost disk from starting a second cluster, or electing an outdated leader.
 
-    An initial member cannot distinguish a lost disk from a first start, so the rules apply to both (decision 11 in
+    An initial member cannot distinguish a lost disk from a first start, so the rules apply to both (ADR 11 in
     docs/design/decisions.md). The rules end when the log receives an entry. This object belongs to the loop thread.
     """
 

@@ -1,6 +1,6 @@
 """Abort records: log entries by which the cluster changes how an earlier, committed entry is applied.
 
-Decision 13 in docs/design/decisions.md gives the reasons. This module does no I/O.
+ADR 13 in docs/design/decisions.md gives the reasons. This module does no I/O.
 """
 
 from __future__ import annotations
