@@ -79,6 +79,7 @@ def stop_and_check(chaos: NetworkChaos) -> None:
     check_history(chaos, keys, chaos.cluster.converge(RECOVERY_SECONDS))
 
 
+@pytest.mark.soak
 @pytest.mark.setups("sqlite")
 def test_no_fault_of_the_network_loses_doubles_or_reorders_a_write_and_all_machines_recover(
     chaos: NetworkChaos, rng: random.Random, soak_seconds: float

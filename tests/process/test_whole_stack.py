@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.marks import soak
-
 from .cluster import wait_until
 from .hosts import DEADLINE, Failed
 from .tutorial import FIRST, RUNBOOK, TUTORIAL, Tutorial, blocks, deploy, renew_a_certificate, replace_a_machine, site
@@ -60,22 +58,19 @@ def test_the_tutorial_takes_at_most_10_commands_and_15_lines_of_settings() -> No
     assert len([line for line in "".join(blocks(TUTORIAL, "The project", "python")[:2]).splitlines() if line]) <= 15
 
 
-PROCEDURES = {
-    "a deploy and a dead machine": [deploy, replace_a_machine],
-    "all": [
-        deploy,
-        replace_a_machine,
-        renew_a_certificate,
-        lose_another_machine,
-        restore,
-        recover_from_a_lost_quorum,
-    ],
-}
+PROCEDURES = [
+    deploy,
+    replace_a_machine,
+    renew_a_certificate,
+    lose_another_machine,
+    restore,
+    recover_from_a_lost_quorum,
+]
 
 
+@pytest.mark.soak
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("chosen", ["a deploy and a dead machine", soak("all")])
-def test_three_hosts_go_through_the_tutorial_and_the_runbook_as_printed(site: Tutorial, chosen: str) -> None:
+def test_three_hosts_go_through_the_tutorial_and_the_runbook_as_printed(site: Tutorial) -> None:
     site.follow_the_tutorial()
     assert site.hosts.run("systemd-analyze verify /etc/systemd/system/shop.service", on="10.0.0.1") == ""
     assert site.visitor.ask("/static/admin/css/base.css")[0] == 200
@@ -88,6 +83,6 @@ def test_three_hosts_go_through_the_tutorial_and_the_runbook_as_printed(site: Tu
         site.type(*blocks(TUTORIAL, "Undo a mistake"))
     site.check("the tutorial")
 
-    for step in PROCEDURES[chosen]:
+    for step in PROCEDURES:
         step(site)
         site.check(step.__name__)

@@ -19,7 +19,6 @@ from packaging.version import Version
 from tests.django_suite.environment import ROOT, SERIES, NoInterpreter, locked
 from tests.process.chaos import Chaos
 from tests.process.cluster import Cluster, wait_until
-from tests.support.marks import soak
 
 from .pairs import NEWEST, OLDEST, Pair, admitted, declared_pythons, environment_of, run_tests
 
@@ -108,8 +107,9 @@ def test_our_tests_pass_at_both_ends_of_what_is_admitted(pair: Pair, tests: Sequ
     _passes(pair, tests, tmp_path / "output")
 
 
+@pytest.mark.soak
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("python", [declared_pythons()[-1], soak(declared_pythons()[-2])])
+@pytest.mark.parametrize("python", declared_pythons()[-2:])
 def test_our_tests_pass_on_the_newest_pythons_that_are_declared(python: str, tmp_path: Path) -> None:
     _passes(replace(NEWEST, python=python), INTERPRETER + TRANSLATIONS + NEW_FEATURES, tmp_path / "output")
 
