@@ -75,14 +75,39 @@ def as_tables(
     """Return each of the ORM's ``selects`` as a table, by name.
 
     Refuse a SELECT that reads a table with the name of a CTE in the site's ``trees``. The reader renames those CTEs,
-    so the SELECT would not see them.
+    so the SELECT would not see them. Only a recursive CTE that consists of the SELECT may be read by it.
     """
     ctes = {folded(each["ctename"]) for kind, each in nodes_of(trees if selects else []) if kind == "CommonTableExpr"}
-    for select in selects.values():
-        if ctes and (both := ctes & _tables_of(select.sql)):
+    tables = {}
+    for name, select in selects.items():
+        sql, params = select.with_slots(parameters)
+        both = ctes & _tables_of(sql) if ctes else set()
+        if both and (cte := _recursive_cte_of(name, trees)) and folded(cte["ctename"]) in both:
+            both.remove(folded(cte["ctename"]))
+            sql = _with_own_recursion(sql, cte)
+        if both:
             raise unsupported(f'a CTE named "{min(both)}" beside the ORM\'s SELECT of a table of that name')
         reading.locks_rows |= select.locks_rows
-    return {name: table_of(each.with_slots(parameters), each.shapes) for name, each in selects.items()}
+        tables[name] = table_of((sql, params), select.shapes)
+    return tables
+
+
+def _recursive_cte_of(name: str, trees: list[Tree]) -> Tree | None:
+    """Return the CTE of a WITH RECURSIVE whose whole query is the ORM's SELECT ``name``, if there is one."""
+    clauses = (each.get("withClause") or {} for kind, each in nodes_of(trees) if kind == "SelectStmt")
+    for item in (item for each in clauses if each.get("recursive") for item in each["ctes"]):
+        cte: Tree = item["CommonTableExpr"]
+        sources = cte["ctequery"].get("SelectStmt", {}).get("fromClause") or []
+        if [each.get("RangeVar", {}).get("relname") for each in sources] == [name]:
+            return cte
+    return None
+
+
+def _with_own_recursion(sql: str, cte: Tree) -> str:
+    """Return a SELECT of a recursive CTE's rows, in which the ORM's ``sql`` finds the CTE by its own name."""
+    name = quoted(cte["ctename"])
+    columns = ", ".join(quoted(each["String"]["sval"]) for each in cte.get("aliascolnames") or ())
+    return f"WITH RECURSIVE {name}{f' ({columns})' if columns else ''} AS ({sql}) SELECT * FROM {name}"
 
 
 def _tables_of(sql: str) -> set[str]:
