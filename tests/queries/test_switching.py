@@ -392,14 +392,14 @@ def test_a_value_that_would_change_or_could_not_be_saved_is_named_and_left_alone
 
 
 @once
-def test_amounts_stay_as_a_site_with_the_setting_read_them_or_are_named(site: Club) -> None:
+def test_amounts_stay_as_a_site_with_the_setting_read_them(site: Club) -> None:
     site.restart(on=True)
     site.manage("migrate", "--run-syncdb")
     site.execute("INSERT INTO club_receipt (amount) VALUES (0.665), (1234567890123456789)")
     before = list(site.receipts.values())
     site.restart(on=False)
-    assert "club.Receipt.amount, row 2: only a site with the setting" in site.step()
-    assert site.receipts.values().first() == before[0]
+    site.step()
+    assert list(site.receipts.values()) == before
     site.restart(on=True)
     site.step()
     assert list(site.receipts.values()) == before
